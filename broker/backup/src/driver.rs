@@ -187,7 +187,7 @@ impl Driver {
     /// Confirms that this cluster, and not a copy of it, may add and delete backups.
     pub(crate) async fn confirm_ownership(&self) -> Result {
         self.bucket()?;
-        broker_server::tiering::confirm_claim(&self.context).await.map_err(failed)
+        broker_features::tiering::confirm_claim(&self.context).await.map_err(failed)
     }
 
     /// Commits commands unless this driver is fenced.

@@ -47,6 +47,7 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::{Rc, Weak};
 
 use broker_config::ids::ShardId;
+use broker_features::Features;
 use broker_ledger::{Budget, Pool};
 use broker_server::context::Context;
 use broker_server::net::unread::UnreadResponses;
@@ -57,6 +58,8 @@ pub use topology::Topology;
 pub struct Messaging {
     /// The shard.
     pub context: Rc<Context>,
+    /// The queues and timers in which stored queues keep their state.
+    pub features: Rc<Features>,
     /// The connections and channels of this shard, and its message counts.
     pub stats: stats::Registry,
     /// The deliveries that wait for busy clients. Unlike the records of a fetch, they cannot be read again.
@@ -85,10 +88,12 @@ pub struct Messaging {
 impl Messaging {
     /// Creates the state of a shard and starts its background tasks. The caller must keep the result for as long as
     /// the shard runs.
-    pub fn start(context: &Rc<Context>) -> Rc<Self> {
+    pub fn start(features: &Rc<Features>) -> Rc<Self> {
+        let context = &features.context;
         let ledger = &context.shard.ledger;
         let messaging = Rc::new(Self {
             context: Rc::clone(context),
+            features: Rc::clone(features),
             stats: stats::Registry::default(),
             unread: Rc::new(UnreadResponses::new(ledger.pool(Budget::MessagingUnread).clone())),
             unsent_bodies: shared_body::SharedBodies::default(),

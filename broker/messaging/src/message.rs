@@ -36,11 +36,11 @@ pub(crate) mod tests;
 use std::fmt::{self, Write as _};
 use std::ops::Range;
 
+use broker_features::record_features::key_index;
 use broker_metadata::messaging::jms::EXPIRED_LEVEL;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
 use broker_metadata::messaging::rule::{Rule, Variable};
 use broker_metadata::messaging::topic_permissions::MQTT_EXCHANGE;
-use broker_server::record_features::key_index;
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 use smallvec::SmallVec;

@@ -19,10 +19,11 @@ mod in_order;
 pub mod local;
 mod pending;
 mod remote;
+pub mod reserved_headers;
 mod result;
 pub mod sequencer;
 pub(crate) mod stage;
-pub(crate) mod transfer;
+pub mod transfer;
 
 use std::rc::Rc;
 
@@ -546,7 +547,7 @@ fn record_produce_metrics(
 }
 
 /// Updates the append metrics. Duplicates are not counted.
-pub(crate) fn record_append_metrics(
+pub fn record_append_metrics(
     context: &Context,
     partition: &Partition,
     batch: &PreparedBatch,

@@ -30,7 +30,9 @@ use reactor::{Priority, SchedulingContext, YieldBudget};
 
 use crate::append;
 use crate::append::call::ProduceCall;
+use crate::append::reserved_headers::IgnoredDelays;
 use crate::client_keys::ClientKeyHasher;
+use crate::hooks::Hooks;
 use crate::limits;
 use crate::monitor::Monitor;
 use crate::namespaces::StorageUsage;
@@ -39,10 +41,6 @@ use crate::net::connections::Connections;
 use crate::net::unread::UnreadResponses;
 use crate::operations::Operations;
 use crate::peer::Peer;
-use crate::queue::{Queues, lifecycle, share_coordinator};
-use crate::record_features::dedup::Deduplication;
-use crate::record_features::key_index::KeyIndexes;
-use crate::record_features::timers::Timers;
 use crate::rpc::{self, Services};
 use crate::transactions::markers;
 
@@ -64,16 +62,10 @@ pub struct Context {
     pub transactions: TransactionRuntimes,
     /// The share coordinators for the `__share_group_state` partitions that this shard owns.
     pub share_coordinators: ShareRuntimes,
-    /// The queues of the partitions that this shard leads.
-    pub queues: Queues,
-    /// The delayed records and half messages of this shard's replicas.
-    pub timers: Timers,
-    /// The recent message IDs of the partitions that this shard leads.
-    pub deduplication: Deduplication,
-    /// The key indexes of this shard's replicas.
-    pub key_indexes: KeyIndexes,
-    /// The uploads of this shard's tiered partitions.
-    pub tiering: crate::tiering::Tiering,
+    /// The calls from this crate to the features.
+    pub hooks: Hooks,
+    /// The topics for which an ignored delay header has been logged.
+    pub ignored_delays: IgnoredDelays,
     /// The moves of replicas between the node's shards.
     pub moves: crate::move_state::Moves,
     /// The state of the messaging layer, the MQTT sessions and the RocketMQ front end, and the calls that they serve.
@@ -288,9 +280,6 @@ impl Context {
 /// coordinators.
 pub fn spawn_mesh_servers(context: &Rc<Context>) {
     reactor::spawn(Priority::Latency, "markers", markers::run_marker_sender(context.clone())).detach();
-    reactor::spawn(Priority::Latency, "queue-loads", share_coordinator::run_maintenance(context.clone()))
-        .detach();
-    reactor::spawn(Priority::Latency, "queue-jobs", lifecycle::run_jobs(context.clone())).detach();
     reactor::spawn(Priority::Latency, "calls-serve", rpc::serve_peers(context.clone())).detach();
     reactor::spawn(Priority::Latency, "mesh-produce", accept_produce_channels(context.clone())).detach();
     reactor::spawn(Priority::Latency, "mesh", accept_call_channels(context.clone())).detach();

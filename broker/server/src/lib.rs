@@ -3,7 +3,8 @@
 //! A protocol implements [`net::protocol::Protocol`] and is handed each connection once [`net`] has admitted
 //! it. It identifies its client through [`auth`], writes records through [`append`] and consumes them through
 //! [`read`]. [`route`] reports where a partition is led, and [`rpc`] calls a shard of any node. All of these
-//! run on a shard's [`context::Context`].
+//! run on a shard's [`context::Context`]. Queues, record features and tiering are in a crate above this one, which
+//! it reaches through [`hooks`].
 //!
 //! Record batches and Kafka error codes are the internal format for all protocols.
 //!
@@ -16,6 +17,7 @@ pub mod client_keys;
 pub mod context;
 pub mod discards;
 pub mod forwards;
+pub mod hooks;
 pub mod join;
 pub mod limits;
 pub mod monitor;
@@ -25,17 +27,11 @@ pub mod namespaces;
 pub mod net;
 pub mod operations;
 pub mod peer;
-#[path = "../../features/src/queue/mod.rs"]
-pub mod queue;
 pub mod read;
-#[path = "../../features/src/record_features/mod.rs"]
-pub mod record_features;
 pub mod replication_admin;
 pub mod route;
 pub mod rpc;
 pub mod shard_admin;
 pub mod throttle;
-#[path = "../../features/src/tiering/mod.rs"]
-pub mod tiering;
 pub mod transactions;
 pub mod yielding;

@@ -4,8 +4,8 @@
 
 use broker_bucket::{Bucket, Manifest, ObjectEntry, new_key};
 use broker_controller::command::Decision;
+use broker_features::tiering::partition_dir;
 use broker_metadata::records::remote::{PartitionKey, PointerStage, RemotePointer, RemoteRecord};
-use broker_server::tiering::partition_dir;
 use wire::kafka::Uuid;
 
 use crate::driver::Driver;

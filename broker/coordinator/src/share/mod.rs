@@ -1,7 +1,7 @@
 //! The share coordinator (KIP-932), which stores the state of queues in `__share_group_state`.
 //!
 //! The key is a data partition, and the value is opaque. The leader of the data partition, called the
-//! *owner*, is its only writer (`broker/server/src/queue/state_log.rs`). `state` is the state machine, and
+//! *owner*, is its only writer (`broker/features/src/queue/state_log.rs`). `state` is the state machine, and
 //! [`runtime`] runs it for one partition of the internal topic. See `design/coordinators.md`.
 //!
 //! # Protocol

@@ -10,6 +10,7 @@ use std::rc::Rc;
 
 use broker_metadata::messaging::queue::{QueueDefinition, QueueType};
 use broker_queue::{Horizon, Policy, Stamp, Tombstone};
+use broker_server::context::Context;
 use broker_shard::PartitionId;
 use broker_shard::partition::Partition;
 use reactor::sync::Notify;
@@ -19,7 +20,7 @@ use super::commands::check_memory;
 use super::handle::Queue;
 use super::journal::{Commit, now_ms};
 use super::owner::Owner;
-use crate::context::Context;
+use crate::Features;
 
 /// The state of one AMQP queue on one partition, for one leader epoch.
 pub struct SharePartition(Rc<Queue>);
@@ -35,27 +36,27 @@ impl SharePartition {
     /// - `GROUP_ID_NOT_FOUND` if the queue was deleted.
     /// - `COORDINATOR_NOT_AVAILABLE` if there is no memory for another queue.
     pub async fn open(
-        context: &Rc<Context>,
+        features: &Rc<Features>,
         partition: PartitionId,
         definition: &QueueDefinition,
         skips_backlog: bool,
     ) -> Result<Self, ErrorCode> {
-        let (owner, group) = (Owner::load(context, partition).await?, definition.group());
+        let (owner, group) = (Owner::load(features, partition).await?, definition.group());
         if skips_backlog && owner.queue(&group).is_none() {
             owner.partition.settle_early_acks().await?;
             owner.journal.check_open()?;
         }
-        if context.shard.image().messaging().queue_by_id(&definition.id).is_none() {
+        if features.context.shard.image().messaging().queue_by_id(&definition.id).is_none() {
             return Err(ErrorCode::GroupIdNotFound);
         }
         if let Some(queue) = owner.queue(&group) {
             return Ok(Self(queue));
         }
-        check_memory(context)?;
+        check_memory(features)?;
         let log = &owner.partition.log;
         let start = if skips_backlog { log.last_stable_offset() } else { owner.partition.log_start() };
         let machine = broker_queue::Queue::new(Stamp::default(), start.0, Policy::default());
-        let queue = owner.insert(context, &group, machine);
+        let queue = owner.insert(features, &group, machine);
         if skips_backlog {
             // Otherwise the next owner would choose a later offset.
             owner.journal.commit().wait().await?;

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use broker_config::ids::ShardId;
 use broker_metrics::attention::{Backlog, Finding, Growth, Report, Subject, SubjectKind, Symptom};
 use broker_metrics::protocols::ClientProtocol;
+use broker_server::yielding;
 use broker_shard::PartitionId;
 use wire::kafka::Str;
 
@@ -19,8 +20,7 @@ use super::handle::Queue;
 use super::metrics::for_each_queue;
 use super::sessions::SessionSample;
 use super::stall::{Activity, Stall};
-use crate::context::Context;
-use crate::yielding;
+use crate::Features;
 
 /// The maximum number of consumers, and of POP receipts, that one queue follows.
 const FOLLOWED_MAX: usize = 2_048;
@@ -147,10 +147,10 @@ impl Queue {
 
 impl Watcher {
     /// Samples all shards of the node, and publishes the report.
-    pub(super) async fn run_pass(&mut self, context: &Rc<Context>) {
+    pub(super) async fn run_pass(&mut self, features: &Rc<Features>) {
         let (mut queues, mut sessions) = (Vec::new(), Vec::new());
-        for shard in 0..context.mesh.shards() {
-            let Ok(samples) = context.on_shard_uncounted(ShardId(shard), sample_shard).await else { return };
+        for shard in 0..features.context.mesh.shards() {
+            let Ok(samples) = features.on_shard_uncounted(ShardId(shard), sample_shard).await else { return };
             queues.extend(samples.0);
             sessions.extend(samples.1);
         }
@@ -167,8 +167,8 @@ impl Watcher {
             queue.add_to(&mut report, members.map_or(0, BTreeMap::len), client.map_or("", |it| &**it));
         })
         .await;
-        self.find_stuck(round, &mut report, context.attention_after_ms()).await;
-        context.monitor.attention.publish("share-groups", report);
+        self.find_stuck(round, &mut report, features.context.attention_after_ms()).await;
+        features.context.monitor.attention.publish("share-groups", report);
     }
 
     async fn find_stuck(&mut self, round: Round, report: &mut Report, after_ms: i64) {
@@ -242,8 +242,9 @@ impl Round {
     }
 }
 
-async fn sample_shard(context: Rc<Context>) -> (Vec<QueueSample>, Vec<SessionSample>) {
-    let (mut queues, now_ms, after_ms) = (Vec::new(), reactor::wall_clock_ms(), context.attention_after_ms());
-    for_each_queue(&context, async |queue| queues.push(queue.sample(now_ms, after_ms))).await;
-    (queues, context.queues.sessions.sample())
+async fn sample_shard(features: Rc<Features>) -> (Vec<QueueSample>, Vec<SessionSample>) {
+    let (mut queues, now_ms, after_ms) =
+        (Vec::new(), reactor::wall_clock_ms(), features.context.attention_after_ms());
+    for_each_queue(&features, async |queue| queues.push(queue.sample(now_ms, after_ms))).await;
+    (queues, features.queues.sessions.sample())
 }

@@ -7,6 +7,9 @@ use std::time::Duration;
 use broker_config::share_config::OffsetReset;
 use broker_metrics::discards::Reason;
 use broker_queue::{Policy, Stamp, Tombstone};
+use broker_server::context::Context;
+use broker_server::join::join_all;
+use broker_server::rpc;
 use broker_shard::PartitionId;
 use broker_shard::partition::{Isolation, LogBoundary, OffsetQuery, Partition};
 use broker_shard::queues::{
@@ -20,9 +23,7 @@ use wire::kafka::{ErrorCode, Str};
 use super::handle::{Queue, resolve_config};
 use super::owner::Owner;
 use super::registration;
-use crate::context::Context;
-use crate::join::join_all;
-use crate::rpc;
+use crate::Features;
 
 /// How long a leader works on a command before it reports a timeout.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
@@ -79,17 +80,17 @@ pub async fn execute(
 
 /// Runs commands on the partitions of this shard.
 pub(super) async fn serve(
-    context: &Rc<Context>,
+    features: &Rc<Features>,
     group: &Str,
     commands: Vec<(PartitionKey, QueueCommand)>,
 ) -> Vec<Result<Option<QueueStats>, i16>> {
     let run = async |(partition, command): (PartitionKey, QueueCommand)| {
         let applied = async {
-            context.shard.partition_after_move(partition.into()).await;
-            let owner = Owner::load(context, partition.into()).await?;
-            apply(context, &owner, group, command).await
+            features.context.shard.partition_after_move(partition.into()).await;
+            let owner = Owner::load(features, partition.into()).await?;
+            apply(features, &owner, group, command).await
         };
-        let result = reactor::timeout(context.shard.disk_timeout(COMMAND_TIMEOUT), applied).await;
+        let result = reactor::timeout(features.context.shard.disk_timeout(COMMAND_TIMEOUT), applied).await;
         result.unwrap_or(Err(ErrorCode::RequestTimedOut)).map_err(i16::from)
     };
     join_all(commands.into_iter().map(run)).await
@@ -98,13 +99,13 @@ pub(super) async fn serve(
 /// Creates a queue that the owner does not have although its group's coordinator has initialized it. Its state
 /// was lost, so it starts at the log start offset: records are delivered again, and none is skipped.
 pub(super) async fn restore(
-    context: &Rc<Context>,
+    features: &Rc<Features>,
     owner: &Owner,
     group: &Str,
 ) -> Result<Rc<Queue>, ErrorCode> {
-    let stamp = registration::lookup(context, group, owner.partition.id).await?;
+    let stamp = registration::lookup(features, group, owner.partition.id).await?;
     if let Some(stamp) = stamp.filter(|_| owner.queue(group).is_none()) {
-        match apply(context, owner, group, QueueCommand::Initialize(stamp, QueueStart::Earliest)).await {
+        match apply(features, owner, group, QueueCommand::Initialize(stamp, QueueStart::Earliest)).await {
             Ok(_) => {
                 let partition = owner.partition.log.name();
                 warn!(%partition, %group, "the state of a queue was lost; it restarts at the log start offset");
@@ -117,11 +118,11 @@ pub(super) async fn restore(
     owner.queue(group).ok_or(ErrorCode::GroupIdNotFound)
 }
 
-async fn apply(context: &Rc<Context>, owner: &Owner, group: &Str, command: QueueCommand) -> CommandResult {
+async fn apply(features: &Rc<Features>, owner: &Owner, group: &Str, command: QueueCommand) -> CommandResult {
     let partition = &owner.partition;
     let create = |stamp, offset: i64| {
         let offset = offset.clamp(partition.log_start_offset(), partition.high_watermark());
-        owner.insert(context, group, broker_queue::Queue::new(stamp, offset, Policy::default()));
+        owner.insert(features, group, broker_queue::Queue::new(stamp, offset, Policy::default()));
     };
     let mut before = None;
     match command {
@@ -130,11 +131,11 @@ async fn apply(context: &Rc<Context>, owner: &Owner, group: &Str, command: Queue
             return Ok(describe(owner, group).await);
         }
         QueueCommand::Initialize(stamp, start) => {
-            let offset = start_offset(context, partition, group, start).await?;
+            let offset = start_offset(&features.context, partition, group, start).await?;
             let stamp = check_stamp(owner, group, stamp)?;
             match owner.queue(group) {
                 Some(queue) => queue.update(|machine| machine.advance_stamp(stamp)),
-                None => check_memory(context).map(|()| create(stamp, offset))?,
+                None => check_memory(features).map(|()| create(stamp, offset))?,
             }
         }
         QueueCommand::Reset(stamp, offset) => {
@@ -145,7 +146,7 @@ async fn apply(context: &Rc<Context>, owner: &Owner, group: &Str, command: Queue
                     count_skipped(&queue, Reason::Purged, offset);
                     create(stamp, offset);
                 }
-                None => check_memory(context).map(|()| create(stamp, offset))?,
+                None => check_memory(features).map(|()| create(stamp, offset))?,
             }
         }
         QueueCommand::Delete(stamp) => {
@@ -189,12 +190,12 @@ fn check_stamp(owner: &Owner, group: &str, stamp: QueueStamp) -> Result<Stamp, E
     Ok(stamp)
 }
 
-pub(super) fn check_memory(context: &Context) -> Result<(), ErrorCode> {
-    let (used, limit) = (context.queues.used_bytes(), context.config.queue.bytes_max);
+pub(super) fn check_memory(features: &Features) -> Result<(), ErrorCode> {
+    let (used, limit) = (features.queues.used_bytes(), features.context.config.queue.bytes_max);
     if (used as u64) < limit {
         return Ok(());
     }
-    if context.shard.log_limiter.allows() {
+    if features.context.shard.log_limiter.allows() {
         warn!(used, limit, "cannot create a queue at the memory limit; consider raising queues.bytes");
     }
     Err(ErrorCode::CoordinatorNotAvailable)

@@ -7,6 +7,10 @@ use std::time::Duration;
 
 use broker_config::ids::ShardId;
 use broker_metadata::view::{Operation, PartitionAccess, TopicRef};
+use broker_server::context::Context;
+use broker_server::peer::Caller;
+use broker_server::route::{self, Reach, RoutingError};
+use broker_server::rpc::HasLeader as _;
 use broker_shard::PartitionId;
 use futures_util::future::join_all;
 use reactor::{Instant, YieldBudget};
@@ -14,11 +18,8 @@ use wire::kafka::{ErrorCode, Str};
 
 use super::owner::Owner;
 use super::{Acknowledgement, Commit, Departure, Outcome, Queue};
-use crate::context::Context;
+use crate::Features;
 use crate::limits::PARTITIONS_PER_YIELD;
-use crate::peer::Caller;
-use crate::route::{self, Reach, RoutingError};
-use crate::rpc::HasLeader as _;
 
 /// A member of a group that consumes from queues.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,7 +51,7 @@ pub fn locate(
 /// - `UNKNOWN_TOPIC_OR_PARTITION` if the group has no queue there.
 /// - `REQUEST_TIMED_OUT` or `NOT_LEADER_OR_FOLLOWER` if the acknowledgements may or may not survive.
 pub async fn acknowledge(
-    context: &Rc<Context>,
+    features: &Rc<Features>,
     caller: &Caller<'_>,
     reach: Reach,
     consumer: &Arc<Consumer>,
@@ -61,7 +62,7 @@ pub async fn acknowledge(
     let (mut results, mut by_shard) = (Vec::with_capacity(partitions.len()), BTreeMap::<_, Vec<_>>::new());
     let mut yield_budget = YieldBudget::every(PARTITIONS_PER_YIELD);
     for (index, (id, acknowledgements)) in partitions.into_iter().enumerate() {
-        let result = match locate(context, caller, reach, id) {
+        let result = match locate(&features.context, caller, reach, id) {
             Ok(_) if acknowledgements.is_empty() => Ok(()),
             Ok(shard) => {
                 by_shard.entry(shard).or_default().push((index, id, acknowledgements));
@@ -75,7 +76,7 @@ pub async fn acknowledge(
     }
     let calls = by_shard.into_iter().map(|(shard, partitions)| {
         let consumer = Arc::clone(consumer);
-        context.on_shard(shard, move |leader| acknowledge_locally(leader, consumer, partitions, deadline))
+        features.on_shard(shard, move |leader| acknowledge_locally(leader, consumer, partitions, deadline))
     });
     for (index, result) in join_all(calls).await.into_iter().flatten().flatten() {
         results[index].1 = result;
@@ -85,11 +86,12 @@ pub async fn acknowledge(
 
 /// Releases the records that a consumer holds in those of `partitions` that this node leads.
 pub async fn release(
-    context: &Rc<Context>,
+    features: &Rc<Features>,
     consumer: &Arc<Consumer>,
     partitions: &[PartitionId],
     departure: Departure,
 ) {
+    let context = &features.context;
     let (image, mut by_shard) = (context.shard.image(), BTreeMap::<_, Vec<_>>::new());
     let mut yield_budget = YieldBudget::every(PARTITIONS_PER_YIELD);
     for id in partitions {
@@ -102,7 +104,7 @@ pub async fn release(
     }
     let calls = by_shard.into_iter().map(|(shard, partitions)| {
         let consumer = Arc::clone(consumer);
-        context.on_shard(shard, move |leader| async move {
+        features.on_shard(shard, move |leader| async move {
             for id in partitions {
                 if let Some(queue) = loaded_queue(&leader, id, &consumer.group) {
                     queue.remove_consumer(&consumer.name, departure);
@@ -115,12 +117,12 @@ pub async fn release(
 }
 
 /// Returns a queue if it is in memory. No other queue has locks.
-pub(super) fn loaded_queue(context: &Context, id: PartitionId, group: &str) -> Option<Rc<Queue>> {
-    context.queues.owners.borrow().get(&id)?.queue(group)
+pub(super) fn loaded_queue(features: &Features, id: PartitionId, group: &str) -> Option<Rc<Queue>> {
+    features.queues.owners.borrow().get(&id)?.queue(group)
 }
 
 async fn acknowledge_locally(
-    context: Rc<Context>,
+    features: Rc<Features>,
     consumer: Arc<Consumer>,
     partitions: Vec<(usize, PartitionId, Vec<Acknowledgement>)>,
     deadline: Instant,
@@ -129,8 +131,8 @@ async fn acknowledge_locally(
     let mut yield_budget = YieldBudget::every(PARTITIONS_PER_YIELD);
     for (index, id, acknowledgements) in partitions {
         // An acknowledgement during a handover could be neither confirmed nor rejected.
-        context.shard.partition_after_move(id).await;
-        commits.push((index, apply(&context, &consumer, id, &acknowledgements)));
+        features.context.shard.partition_after_move(id).await;
+        commits.push((index, apply(&features, &consumer, id, &acknowledgements)));
         yield_budget.step().await;
     }
     let mut results = Vec::with_capacity(commits.len());
@@ -143,16 +145,17 @@ async fn acknowledge_locally(
 }
 
 fn apply(
-    context: &Rc<Context>,
+    features: &Rc<Features>,
     consumer: &Consumer,
     id: PartitionId,
     acknowledgements: &[Acknowledgement],
 ) -> Result<Commit, ErrorCode> {
+    let context = &features.context;
     // A move to another shard has released the locks.
     let here = context.address();
     let has_moved =
         || id.leader(context).is_some_and(|it| it.address.node == here.node && it.address != here);
-    let owner = Owner::start(context, id)
+    let owner = Owner::start(features, id)
         .map_err(|code| if has_moved() { ErrorCode::InvalidRecordState } else { code })?;
     // If the queues are still loading, the locks were lost with their previous owner.
     let missing =

@@ -19,6 +19,9 @@ use broker_metadata::records::access::ForwardId;
 use broker_metadata::view::Access;
 use broker_metrics::discards::Reason;
 use broker_queue::{DeadLetter, DeadReason, DiscardCause, Transfer};
+use broker_server::append::transfer;
+use broker_server::context::Context;
+use broker_server::forwards::Pause;
 use broker_shard::PartitionId;
 use broker_shard::partition::Isolation;
 use bytes::Bytes;
@@ -34,9 +37,6 @@ use super::discards::reason_for;
 use super::handle::Queue;
 use super::journal::now_ms;
 use super::reader::Reader;
-use crate::append::transfer;
-use crate::context::Context;
-use crate::forwards::Pause;
 use crate::limits::TRANSFER_RECORDS_MAX;
 
 /// The maximum number of records of a batch that are held in decoded form.

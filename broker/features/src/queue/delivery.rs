@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use broker_config::share_config::SharePriority;
 use broker_queue::{AcquiredRange, Acquisition, Horizon, Readiness, Step};
+use broker_server::net::outgoing::RecordSource;
 use bytes::Bytes;
 use reactor::resource::ClientKey;
 use reactor::sync::Permit;
@@ -15,7 +16,6 @@ use wire::kafka::compression::Codec;
 use super::handle::Queue;
 use super::journal::now_ms;
 use super::reader::ReadBatch;
-use crate::net::outgoing::RecordSource;
 
 /// The maximum size of one read, unless a single batch is larger.
 const READ_BYTES_MAX: usize = 1 << 20;

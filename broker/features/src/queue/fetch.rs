@@ -15,6 +15,10 @@ use broker_config::ids::ShardId;
 use broker_metadata::client_quotas::Quota;
 use broker_metadata::view::Access;
 use broker_metrics::activity::Traffic;
+use broker_server::context::Context;
+use broker_server::peer::Caller;
+use broker_server::route::Reach;
+use broker_server::throttle;
 use broker_shard::PartitionId;
 use broker_shard::limits::COPIES_UNCHARGED_BYTES;
 use broker_shard::shard::MoveStamp;
@@ -30,13 +34,10 @@ use super::consumer::{Consumer, loaded_queue, locate};
 use super::owner::Owner;
 use super::sessions::SessionView;
 use super::{AcquireLimits, Delivery, Queue, find};
-use crate::context::Context;
+use crate::Features;
 use crate::limits::{
     PARTITIONS_PER_YIELD, QUEUE_DELIVERY_BYTES_MAX, QUEUE_ERROR_DELAY, QUEUE_LOOKUP_TIMEOUT,
 };
-use crate::peer::Caller;
-use crate::route::Reach;
-use crate::throttle;
 
 /// The parameters of a [`fetch`].
 pub struct FetchRequest {
@@ -66,11 +67,12 @@ struct Budget {
 ///
 /// An error without records is reported only after a short delay, because clients retry at once.
 pub async fn fetch(
-    context: &Rc<Context>,
+    features: &Rc<Features>,
     caller: &Caller<'_>,
     session: &SessionView,
     request: &FetchRequest,
 ) -> Fetched {
+    let context = &features.context;
     let (consumer, liveness) = (&session.consumer, &caller.peer.liveness);
     let mut budget = Budget { limits: request.limits, has_records: false };
     let quota = throttle::client_quota(context, Quota::ConsumerByteRate, caller);
@@ -90,13 +92,13 @@ pub async fn fetch(
         let stamp = context.shard.move_stamp();
         let located = locate_all(context, caller, &session.partitions, request, &mut fetched).await;
         let has_invisible_acks =
-            acquire_on_shards(context, consumer, &located, false, &mut budget, &mut fetched).await;
+            acquire_on_shards(features, consumer, &located, false, &mut budget, &mut fetched).await;
         if fetched.is_empty() && reactor::now() < deadline && !liveness.is_expedited() {
-            fetched = wait_on_shards(context, caller, consumer, &located, &mut budget, deadline).await;
+            fetched = wait_on_shards(features, caller, consumer, &located, &mut budget, deadline).await;
         }
         // An empty response would suggest that the queue has nothing of what was acknowledged before the fetch.
         if fetched.is_empty() && has_invisible_acks {
-            Box::pin(acquire_on_shards(context, consumer, &located, true, &mut budget, &mut fetched)).await;
+            Box::pin(acquire_on_shards(features, consumer, &located, true, &mut budget, &mut fetched)).await;
         }
         let has_moved = remove_moved(context, stamp, &mut fetched).await;
         if !has_moved || !fetched.is_empty() || reactor::now() >= deadline {
@@ -110,12 +112,12 @@ pub async fn fetch(
         return fetched;
     }
     // The client may have left, or lost its permissions, during the wait.
-    let is_wanted = session.is_open(context).await && !liveness.is_closed();
+    let is_wanted = session.is_open(features).await && !liveness.is_closed();
     let has_acls_changed = acl_edition != context.shard.acl_edition();
     if !is_wanted || (has_acls_changed && !is_authorized(context, caller, consumer, &fetched)) {
         for (id, result) in std::mem::take(&mut fetched) {
             if let Some(((shard, _), delivery)) = located.iter().find(|(_, at)| *at == id).zip(result.ok()) {
-                cancel(context, consumer, *shard, id, delivery).await;
+                cancel(features, consumer, *shard, id, delivery).await;
             }
         }
     }
@@ -187,7 +189,7 @@ async fn locate_all(
 /// Visits the shards in turn, and adds the available records to `fetched`. With `awaits_acks`, each shard first waits
 /// until its acknowledged records are visible. Returns whether some were not.
 async fn acquire_on_shards(
-    context: &Rc<Context>,
+    features: &Rc<Features>,
     consumer: &Arc<Consumer>,
     located: &[(ShardId, PartitionId)],
     awaits_acks: bool,
@@ -198,13 +200,13 @@ async fn acquire_on_shards(
     for run in located.chunk_by(|a, b| a.0 == b.0) {
         let (consumer, ids): (_, Vec<_>) = (Arc::clone(consumer), run.iter().map(|(_, id)| *id).collect());
         let left = *budget;
-        let acquire = move |leader: Rc<Context>| async move {
+        let acquire = move |leader: Rc<Features>| async move {
             if awaits_acks {
-                Box::pin(leader.shard.settle_early_acks(ids.iter().copied())).await;
+                Box::pin(leader.context.shard.settle_early_acks(ids.iter().copied())).await;
             }
             acquire_locally(&leader, &consumer, &ids, left).await
         };
-        let found = context.on_shard(run[0].0, acquire).await;
+        let found = features.on_shard(run[0].0, acquire).await;
         let (found, is_invisible) =
             found.unwrap_or_else(|_| (vec![(run[0].1, Err(ErrorCode::NotLeaderOrFollower))], false));
         has_invisible_acks |= is_invisible;
@@ -219,14 +221,14 @@ async fn acquire_on_shards(
 
 /// Waits until any partition has records or an error, or until the deadline.
 async fn wait_on_shards(
-    context: &Rc<Context>,
+    features: &Rc<Features>,
     caller: &Caller<'_>,
     consumer: &Arc<Consumer>,
     located: &[(ShardId, PartitionId)],
     budget: &mut Budget,
     deadline: Instant,
 ) -> Fetched {
-    let _parked = context.shard.metrics.fetches_parked.enter();
+    let _parked = features.context.shard.metrics.fetches_parked.enter();
     let mut by_shard = BTreeMap::<_, Vec<_>>::new();
     for (shard, id) in located {
         by_shard.entry(*shard).or_default().push(*id);
@@ -238,7 +240,7 @@ async fn wait_on_shards(
         interrupts.push(interrupt_tx);
         calls.push(async move {
             let wait = move |leader| wait_locally(leader, consumer, ids, budget, interrupt_rx);
-            let found = context.on_shard(shard, wait).await;
+            let found = features.on_shard(shard, wait).await;
             (shard, found.unwrap_or_else(|_| vec![(first, Err(ErrorCode::NotLeaderOrFollower))]))
         });
     }
@@ -257,7 +259,7 @@ async fn wait_on_shards(
             let fits = |delivery| budget.admits(delivery) && delivery.records() <= budget.limits.records_max;
             let is_surplus = !is_first && result.as_ref().is_ok_and(|delivery| !fits(delivery));
             match result {
-                Ok(delivery) if is_surplus => cancel(context, consumer, shard, id, delivery).await,
+                Ok(delivery) if is_surplus => cancel(features, consumer, shard, id, delivery).await,
                 result => fetched.push((id, result.inspect(|delivery| budget.spend(delivery)))),
             }
         }
@@ -275,26 +277,26 @@ fn is_authorized(context: &Context, caller: &Caller<'_>, consumer: &Consumer, fe
 
 /// Takes back records that will not be sent.
 async fn cancel(
-    context: &Rc<Context>,
+    features: &Rc<Features>,
     consumer: &Arc<Consumer>,
     shard: ShardId,
     id: PartitionId,
     delivery: Delivery,
 ) {
     let (consumer, acquired) = (Arc::clone(consumer), delivery.acquired);
-    let cancel = move |leader: Rc<Context>| async move {
+    let cancel = move |leader: Rc<Features>| async move {
         if let Some(queue) = loaded_queue(&leader, id, &consumer.group) {
             queue.cancel(&consumer.name, &acquired);
         }
     };
     // A shard that has stopped has no locks.
-    let _ = context.on_shard(shard, cancel).await;
+    let _ = features.on_shard(shard, cancel).await;
 }
 
 /// Acquires the records that are available now from partitions of this shard, in order. Also returns whether a
 /// queue without records has acknowledged ones that are not visible yet.
 async fn acquire_locally(
-    context: &Rc<Context>,
+    features: &Rc<Features>,
     consumer: &Consumer,
     ids: &[PartitionId],
     mut budget: Budget,
@@ -304,7 +306,7 @@ async fn acquire_locally(
     let mut yield_budget = YieldBudget::every(PARTITIONS_PER_YIELD);
     for &id in ids {
         yield_budget.step().await;
-        let queue = match find_unless_loading(context, id, consumer, lookup_deadline).await {
+        let queue = match find_unless_loading(features, id, consumer, lookup_deadline).await {
             Ok(Some(queue)) if queue.is_ready(&consumer.name) => queue,
             Ok(queue) => {
                 has_invisible_acks |= queue.is_some_and(|queue| queue.partition.invisible_acks().is_some());
@@ -315,14 +317,14 @@ async fn acquire_locally(
                 continue;
             }
         };
-        match acquire_charged(context, &queue, consumer, budget.limits).await {
+        match acquire_charged(&features.context, &queue, consumer, budget.limits).await {
             Ok(delivery) if delivery.acquired.is_empty() => {}
             // The delivery is left for a fetch in which this partition comes first.
             Ok(delivery) if !budget.admits(&delivery) => queue.cancel(&consumer.name, &delivery.acquired),
             Ok(delivery) => {
                 let bytes_out = delivery.bytes() as u64;
                 queue.partition.traffic.add(Traffic { bytes_out, ..Traffic::default() });
-                context.shard.metrics.record_fetched(delivery.origin, delivery.bytes());
+                features.context.shard.metrics.record_fetched(delivery.origin, delivery.bytes());
                 budget.spend(&delivery);
                 fetched.push((id, Ok(delivery)));
             }
@@ -337,20 +339,20 @@ async fn acquire_locally(
 
 /// Like [`find`], but a partition whose coordinators are unavailable does not hold up the others.
 async fn find_unless_loading(
-    context: &Rc<Context>,
+    features: &Rc<Features>,
     id: PartitionId,
     consumer: &Consumer,
     deadline: Instant,
 ) -> Result<Option<Rc<Queue>>, ErrorCode> {
-    let owner = Owner::start(context, id)?;
+    let owner = Owner::start(features, id)?;
     if let Some(queue) = owner.queue(&consumer.group) {
-        queue.refresh_config(context);
+        queue.refresh_config(&features.context);
         return Ok(Some(queue));
     }
     if !owner.is_loaded() {
         return Ok(None);
     }
-    let found = Box::pin(find(context, id, &consumer.group));
+    let found = Box::pin(find(features, id, &consumer.group));
     reactor::timeout(deadline.since(reactor::now()), found).await.ok().transpose()
 }
 
@@ -376,15 +378,15 @@ async fn acquire_charged(
 
 /// Waits until partitions of this shard have records or an error, or until `interrupt` is dropped.
 async fn wait_locally(
-    context: Rc<Context>,
+    features: Rc<Features>,
     consumer: Arc<Consumer>,
     ids: Vec<PartitionId>,
     budget: Budget,
     mut interrupt: oneshot::Receiver<()>,
 ) -> Fetched {
-    let (context, consumer) = (&context, &*consumer);
+    let (features, consumer) = (&features, &*consumer);
     let ready = |id: PartitionId| async move {
-        let queue = find(context, id, &consumer.group).await.map_err(|code| (id, code))?;
+        let queue = find(features, id, &consumer.group).await.map_err(|code| (id, code))?;
         Ok(queue.ready(&consumer.name).await)
     };
     loop {
@@ -396,7 +398,7 @@ async fn wait_locally(
         };
         // Other consumers must not wait behind this one while it reads.
         drop(waits);
-        let (fetched, _) = acquire_locally(context, consumer, &ids, budget).await;
+        let (fetched, _) = acquire_locally(features, consumer, &ids, budget).await;
         if !fetched.is_empty() {
             return fetched;
         }

@@ -10,6 +10,8 @@ use broker_metadata::view::POP_QUEUE_PREFIX;
 use broker_queue::{
     Acknowledgement, AcquiredRange, DeliveryOrder, Departure, DiscardCause, Horizon, Outcome, Policy,
 };
+use broker_server::context::Context;
+use broker_server::forwards::ReportedPause;
 use broker_shard::partition::{Isolation, Partition};
 use broker_shard::queues::QueueStats;
 use reactor::injected_bugs::{InjectedBug, is_injected};
@@ -27,8 +29,7 @@ use super::pop;
 use super::reader::Reader;
 use super::stall::Activity;
 use super::warnings::Warnings;
-use crate::context::Context;
-use crate::forwards::ReportedPause;
+use crate::Features;
 
 /// The memory below which a queue may grow even if all queues together are at their limit.
 const SMALL_QUEUE_BYTES: usize = 16 << 10;
@@ -86,18 +87,19 @@ pub struct Queue {
 
 impl Queue {
     pub(super) fn new(
-        context: &Context,
+        features: &Features,
         name: Str,
         partition: Rc<Partition>,
         journal: Rc<Journal>,
         mut machine: broker_queue::Queue,
     ) -> Rc<Self> {
+        let context = &features.context;
         let config = config_on_topic(context, &name, partition.id.topic);
         let (driver, group) = if let Some(group) = name.strip_prefix(POP_QUEUE_PREFIX) {
             machine.set_policy(pop::policy_for(&machine));
-            context.queues.pop_queue_added.notify_all();
+            features.queues.pop_queue_added.notify_all();
             let group: Str = group.to_owned().into();
-            (Driver::Pop(pop::State::new(&context.queues.pop_groups, &group)), group)
+            (Driver::Pop(pop::State::new(&features.queues.pop_groups, &group)), group)
         } else if name.starts_with(GROUP_PREFIX) {
             (Driver::Amqp, name.clone())
         } else {
@@ -130,10 +132,10 @@ impl Queue {
             next_transfer_ms: Cell::new(0),
             next_expiry_ms: Cell::new(0),
             last_producer: Cell::new(None),
-            meter: Meter::new(&context.queues),
+            meter: Meter::new(&features.queues),
             warnings: Warnings::default(),
             charged_bytes: Cell::new(0),
-            shard_bytes: Rc::clone(&context.queues.used_bytes),
+            shard_bytes: Rc::clone(&features.queues.used_bytes),
             shard_bytes_max: super::unreserved_bytes(context),
         };
         queue.update(|_| ());

@@ -13,7 +13,7 @@ pub struct PausedQueues(Vec<Rc<Queue>>);
 impl Queues {
     /// Pauses the share groups of a partition, or returns `None` if it has none. The future waits for a few seconds at
     /// most until the records in flight are acknowledged and that is committed. It is cancel-safe.
-    pub fn prepare_handover(
+    pub(crate) fn prepare_handover(
         &self,
         partition: PartitionId,
     ) -> Option<impl Future<Output = PausedQueues> + use<>> {

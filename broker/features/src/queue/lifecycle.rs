@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use broker_coordinator::runtime::QueueJob;
+use broker_server::context::Context;
 use broker_shard::PartitionId;
 use broker_shard::queues::QueueCommand;
 use futures_util::{StreamExt as _, stream};
@@ -14,7 +15,6 @@ use tracing::warn;
 use wire::kafka::ErrorCode;
 
 use super::commands;
-use crate::context::Context;
 
 /// The maximum number of commands that the coordinators of one shard have in flight.
 const COMMANDS_PER_SHARD: u64 = 1_024;

@@ -12,14 +12,14 @@ use std::time::Duration;
 use broker_config::ids::ShardId;
 use broker_metrics::queues::{QueueEvent, QueueEvents, QueueGauges, QueueReport, QueueTotals};
 use broker_queue::Counters;
+use broker_server::monitor::MONITOR_SHARD;
 use reactor::{Instant, Priority};
 use wire::kafka::{Str, Uuid};
 
 use super::Queues;
 use super::attention::Watcher;
 use super::handle::Queue;
-use crate::context::Context;
-use crate::monitor::MONITOR_SHARD;
+use crate::Features;
 
 /// The shortest and the longest pause between two passes over the queues.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
@@ -41,10 +41,10 @@ pub(super) struct Meter {
 }
 
 /// Starts the tasks that collect the metrics of this shard's queues.
-pub fn spawn(context: &Rc<Context>) {
-    reactor::spawn(Priority::Background, "queue-ages", measure_ages(Rc::clone(context))).detach();
-    if context.shard.index == MONITOR_SHARD {
-        reactor::spawn(Priority::Background, "queue-metrics", collect(Rc::clone(context))).detach();
+pub(crate) fn spawn(features: &Rc<Features>) {
+    reactor::spawn(Priority::Background, "queue-ages", measure_ages(Rc::clone(features))).detach();
+    if features.context.shard.index == MONITOR_SHARD {
+        reactor::spawn(Priority::Background, "queue-metrics", collect(Rc::clone(features))).detach();
     }
 }
 
@@ -110,54 +110,57 @@ impl Queue {
     }
 }
 
-async fn collect(context: Rc<Context>) {
+async fn collect(features: Rc<Features>) {
     let (mut totals, mut finished_at) = (QueueTotals::default(), reactor::now());
     let mut watcher = Watcher::default();
     loop {
         let started_at = reactor::now();
-        for shard in 0..context.mesh.shards() {
-            let Ok(reports) = context.on_shard_uncounted(ShardId(shard), report_queues).await else { return };
+        for shard in 0..features.context.mesh.shards() {
+            let Ok(reports) = features.on_shard_uncounted(ShardId(shard), report_queues).await else {
+                return;
+            };
             for report in reports {
                 totals.add(report);
                 reactor::yield_if_needed().await;
             }
         }
         let elapsed = std::mem::replace(&mut finished_at, reactor::now()).elapsed();
-        let series = totals.finish_round(elapsed, context.config.operation.lag_series_max as usize).await;
-        context.queues.series.replace(Some(Arc::new(series)));
-        watcher.run_pass(&context).await;
+        let series =
+            totals.finish_round(elapsed, features.context.config.operation.lag_series_max as usize).await;
+        features.queues.series.replace(Some(Arc::new(series)));
+        watcher.run_pass(&features).await;
         pause(started_at).await;
     }
 }
 
-async fn report_queues(context: Rc<Context>) -> Vec<QueueReport> {
-    let (image, mut reports) = (context.shard.image(), Vec::new());
+async fn report_queues(features: Rc<Features>) -> Vec<QueueReport> {
+    let (image, mut reports) = (features.context.shard.image(), Vec::new());
     let mut add = |group: &Str, topic: Uuid, gauges, new_events| {
         let name = image.topic_by_id(&topic).map(|topic| (group.clone(), topic.name.clone()));
         reports.extend(name.map(|name| QueueReport { name, gauges, new_events }));
     };
-    for_each_queue(&context, async |queue| {
+    for_each_queue(&features, async |queue| {
         add(&queue.group, queue.partition.id.topic, queue.gauges(), queue.take_new_events());
     })
     .await;
-    for (group, topic, events) in context.queues.closed_events.take() {
+    for (group, topic, events) in features.queues.closed_events.take() {
         add(&group, topic, QueueGauges::default(), events);
     }
     reports
 }
 
-async fn measure_ages(context: Rc<Context>) {
+async fn measure_ages(features: Rc<Features>) {
     loop {
         let started_at = reactor::now();
-        for_each_queue(&context, async |queue| queue.meter.oldest_age_ms.set(queue.oldest_age_ms().await))
+        for_each_queue(&features, async |queue| queue.meter.oldest_age_ms.set(queue.oldest_age_ms().await))
             .await;
         pause(started_at).await;
     }
 }
 
 /// Visits the open queues of this shard's share and POP groups, except standbys, which should have no consumers.
-pub(super) async fn for_each_queue(context: &Context, mut visit: impl AsyncFnMut(&Queue)) {
-    let owners: Vec<_> = context.queues.owners.borrow().values().cloned().collect();
+pub(super) async fn for_each_queue(features: &Features, mut visit: impl AsyncFnMut(&Queue)) {
+    let owners: Vec<_> = features.queues.owners.borrow().values().cloned().collect();
     for queue in owners.iter().flat_map(|owner| owner.queues()) {
         if queue.check_open().is_ok()
             && queue.driver.rules().reports_metrics

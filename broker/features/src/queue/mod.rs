@@ -45,6 +45,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_metrics::queues::QueueSeries;
+use broker_server::context::Context;
 use broker_shard::PartitionId;
 use broker_shard::queues::{QueueRequest, QueueResponse};
 use futures_util::future::join;
@@ -57,12 +58,12 @@ pub use handle::{Queue, resolve_config};
 pub use handover::PausedQueues;
 pub use journal::{Commit, coalesced};
 
-use crate::context::Context;
+use crate::Features;
 use crate::limits::QUEUE_RELEASE_TIMEOUT;
 use owner::Owner;
 
 /// Returns the part of `queues.bytes` that large queues may fill. The last eighth is reserved for new and small ones.
-pub fn unreserved_bytes(context: &Context) -> usize {
+pub(crate) fn unreserved_bytes(context: &Context) -> usize {
     let bytes_max = context.config.queue.bytes_max as usize;
     bytes_max - bytes_max / 8
 }
@@ -72,7 +73,7 @@ pub fn unreserved_bytes(context: &Context) -> usize {
 pub struct Queues {
     owners: RefCell<BTreeMap<PartitionId, Rc<Owner>>>,
     /// The estimated memory of all queues and of the shard's share coordinators, in bytes.
-    pub used_bytes: Rc<Cell<usize>>,
+    used_bytes: Rc<Cell<usize>>,
     sessions: sessions::Sessions,
     closed_events: Rc<metrics::ClosedEvents>,
     series: RefCell<Option<Arc<QueueSeries>>>,
@@ -82,13 +83,17 @@ pub struct Queues {
 }
 
 impl Queues {
+    pub(crate) fn new(used_bytes: Rc<Cell<usize>>) -> Self {
+        Self { used_bytes, ..Self::default() }
+    }
+
     /// Returns the estimated memory of all queues and of the shard's share coordinators, in bytes.
     pub fn used_bytes(&self) -> usize {
         self.used_bytes.get()
     }
 
     /// Returns the estimated memory of the queues of one partition, in bytes.
-    pub fn bytes_of(&self, partition: PartitionId) -> usize {
+    pub(crate) fn bytes_of(&self, partition: PartitionId) -> usize {
         let queues = self.owners.borrow().get(&partition).map(|owner| owner.queues());
         queues.iter().flatten().map(|queue| queue.charged_bytes.get()).sum()
     }
@@ -99,13 +104,13 @@ impl Queues {
     }
 
     /// Returns the latest metrics of all queues on the node. Only one shard has them.
-    pub fn series(&self) -> Option<Arc<QueueSeries>> {
+    pub(crate) fn series(&self) -> Option<Arc<QueueSeries>> {
         self.series.borrow().clone()
     }
 
     /// Waits until all changes so far to a partition's queues are committed, or their owner is gone. This takes as long
     /// as the share coordinator is unavailable. The call is cancel-safe.
-    pub async fn commit(&self, partition: PartitionId) {
+    pub(crate) async fn commit(&self, partition: PartitionId) {
         let Some(owner) = self.owners.borrow().get(&partition).cloned() else { return };
         owner.wait_until_opened().await;
         let _ = owner.journal.commit_changes().wait().await;
@@ -113,7 +118,7 @@ impl Queues {
 
     /// Drops the queues of a partition that is leaving this shard, once the acknowledgements so far are committed or
     /// [`QUEUE_RELEASE_TIMEOUT`] has passed. Its next owner loads their committed state.
-    pub async fn release(&self, partition: PartitionId) {
+    pub(crate) async fn release(&self, partition: PartitionId) {
         let Some(owner) = self.owners.borrow_mut().remove(&partition) else { return };
         let settled = join(owner.wait_until_opened(), owner.journal.requested_commit().wait());
         let _ = reactor::timeout(QUEUE_RELEASE_TIMEOUT, settled).await;
@@ -121,7 +126,7 @@ impl Queues {
     }
 
     /// Drops all queues when the shard shuts down.
-    pub fn stop_all(&self) {
+    pub(crate) fn stop_all(&self) {
         self.owners.take().values().for_each(|owner| owner.close());
     }
 }
@@ -136,25 +141,26 @@ impl Queues {
 /// - `GROUP_ID_NOT_FOUND` if the group's coordinator has not initialized the queue.
 /// - `COORDINATOR_NOT_AVAILABLE` if that cannot be determined at the moment.
 pub async fn find(
-    context: &Rc<Context>,
+    features: &Rc<Features>,
     partition: PartitionId,
     group: &Str,
 ) -> Result<Rc<Queue>, ErrorCode> {
-    let owner = Owner::load(context, partition).await?;
+    let owner = Owner::load(features, partition).await?;
     match owner.queue(group) {
         Some(queue) => {
-            queue.refresh_config(context);
+            queue.refresh_config(&features.context);
             Ok(queue)
         }
-        None => Box::pin(commands::restore(context, &owner, group)).await,
+        None => Box::pin(commands::restore(features, &owner, group)).await,
     }
 }
 
 /// Serves a request from another shard or node.
-pub(crate) async fn serve(context: &Rc<Context>, request: QueueRequest) -> QueueResponse {
+pub(crate) async fn serve(features: &Rc<Features>, request: QueueRequest) -> QueueResponse {
+    let context = &features.context;
     match request {
         QueueRequest::Commands { group, commands } => {
-            QueueResponse::Commands(commands::serve(context, &group.into(), commands).await)
+            QueueResponse::Commands(commands::serve(features, &group.into(), commands).await)
         }
         QueueRequest::State(partition, request) => {
             QueueResponse::State(share_coordinator::serve(context, partition.into(), request).await)
@@ -163,7 +169,7 @@ pub(crate) async fn serve(context: &Rc<Context>, request: QueueRequest) -> Queue
             registration::serve(context, &group, partition.into()).map_err(i16::from),
         ),
         QueueRequest::Groups(partition) => {
-            let owner = Owner::start(context, partition.into()).ok().filter(|owner| owner.is_loaded());
+            let owner = Owner::start(features, partition.into()).ok().filter(|owner| owner.is_loaded());
             let groups = |owner: Rc<Owner>| {
                 owner
                     .queues()
@@ -181,7 +187,7 @@ pub(crate) async fn serve(context: &Rc<Context>, request: QueueRequest) -> Queue
         QueueRequest::Load(partitions) => {
             for partition in partitions {
                 // The coordinator repeats the request, so it does not matter if the leader has changed.
-                let _ = Owner::start(context, partition.into());
+                let _ = Owner::start(features, partition.into());
                 reactor::yield_if_needed().await;
             }
             QueueResponse::Done

@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use broker_queue::limits::TOMBSTONE_LIFETIME_MS;
 use broker_queue::{Clock, DecodeError, LogEpoch, StateEncoder, StoredState, Tombstone};
+use broker_server::context::Context;
+use broker_server::rpc;
 use broker_shard::PartitionId;
 use broker_shard::partition::{Leadership, Partition, Role};
 use broker_shard::queues::{QueueRequest, QueueResponse};
@@ -27,10 +29,9 @@ use super::handle::Queue;
 use super::journal::{Journal, now_ms, tick_within_ms};
 use super::reclaim::Reclaim;
 use super::state_log::{StateWriter, WriteKind};
-use crate::context::Context;
+use crate::Features;
 use crate::limits::QUEUE_SNAPSHOT_AFTER_BYTES_MIN;
 use crate::record_features::dedup;
-use crate::rpc;
 
 /// The longest time between two runs of the maintenance task, unless the owner is idle.
 const MAINTENANCE_INTERVAL_MS: i64 = 1_000;
@@ -59,16 +60,19 @@ pub(super) struct Owner {
 
 impl Owner {
     /// Returns the owner of a partition's queues, and starts it if necessary.
-    pub(super) fn start(context: &Rc<Context>, id: PartitionId) -> Result<Rc<Self>, ErrorCode> {
-        let owners = &context.queues.owners;
+    pub(super) fn start(features: &Rc<Features>, id: PartitionId) -> Result<Rc<Self>, ErrorCode> {
+        let owners = &features.queues.owners;
         if let Some(owner) = owners.borrow().get(&id).filter(|owner| owner.is_current()) {
             return Ok(Rc::clone(owner));
         }
-        let partition =
-            context.shard.partition(id).filter(|partition| partition.leadership().role == Role::Leader);
+        let partition = features
+            .context
+            .shard
+            .partition(id)
+            .filter(|partition| partition.leadership().role == Role::Leader);
         // Within one leader epoch, an owner that opens the state late would fence the one on the next shard.
         let partition =
-            partition.filter(|partition| !context.stopping.has_begun() && !partition.is_leaving());
+            partition.filter(|partition| !features.context.stopping.has_begun() && !partition.is_leaving());
         let partition = partition.ok_or(ErrorCode::NotLeaderOrFollower)?;
         let owner = Rc::new(Self {
             leadership: partition.leadership(),
@@ -83,13 +87,13 @@ impl Owner {
             reclaim: Reclaim::default(),
         });
         owners.borrow_mut().insert(id, Rc::clone(&owner)).inspect(|previous| previous.close());
-        spawn("queue-owner", Rc::clone(&owner).run(Rc::clone(context)));
+        spawn("queue-owner", Rc::clone(&owner).run(Rc::clone(features)));
         Ok(owner)
     }
 
     /// Like [`Self::start`], but waits until the queues are loaded.
-    pub(super) async fn load(context: &Rc<Context>, id: PartitionId) -> Result<Rc<Self>, ErrorCode> {
-        let owner = Self::start(context, id)?;
+    pub(super) async fn load(features: &Rc<Features>, id: PartitionId) -> Result<Rc<Self>, ErrorCode> {
+        let owner = Self::start(features, id)?;
         while !owner.is_loaded.get() && owner.journal.check_open().is_ok() {
             owner.status_changed.notified().await;
         }
@@ -120,9 +124,9 @@ impl Owner {
     }
 
     /// Adds a queue, in place of any queue or tombstone of its group.
-    pub(super) fn insert(&self, context: &Context, group: &Str, machine: broker_queue::Queue) -> Rc<Queue> {
+    pub(super) fn insert(&self, features: &Features, group: &Str, machine: broker_queue::Queue) -> Rc<Queue> {
         let (partition, journal) = (Rc::clone(&self.partition), Rc::clone(&self.journal));
-        let queue = Queue::new(context, group.detached(), partition, journal, machine);
+        let queue = Queue::new(features, group.detached(), partition, journal, machine);
         self.tombstones.borrow_mut().remove(group);
         self.queues.borrow_mut().insert(queue.name.clone(), Rc::clone(&queue)).inspect(|old| old.close());
         queue
@@ -145,20 +149,20 @@ impl Owner {
         self.journal.check_open().is_ok() && self.partition.leadership() == self.leadership
     }
 
-    async fn run(self: Rc<Self>, context: Rc<Context>) {
-        select(select(pin!(self.store(&context)), pin!(self.watch_log())), pin!(self.maintain(&context)))
+    async fn run(self: Rc<Self>, features: Rc<Features>) {
+        select(select(pin!(self.store(&features)), pin!(self.watch_log())), pin!(self.maintain(&features)))
             .await;
         self.close();
-        let mut owners = context.queues.owners.borrow_mut();
+        let mut owners = features.queues.owners.borrow_mut();
         if owners.get(&self.partition.id).is_some_and(|current| Rc::ptr_eq(current, &self)) {
             owners.remove(&self.partition.id);
         }
     }
 
     /// Loads the queues, and then writes their changes until this owner is fenced.
-    async fn store(&self, context: &Rc<Context>) -> Option<()> {
+    async fn store(&self, features: &Rc<Features>) -> Option<()> {
         let (mut writer, writes) =
-            StateWriter::open(context, self.partition.id, self.leadership.epoch).await.ok()?;
+            StateWriter::open(&features.context, self.partition.id, self.leadership.epoch).await.ok()?;
         self.has_opened.set(true);
         self.status_changed.notify_all();
         // At first, the high watermark can be below records that the previous owner has delivered.
@@ -169,7 +173,7 @@ impl Owner {
         let Some(stored) = self.decode(&writes).await else { return std::future::pending().await };
         drop(writes);
         self.journal.check_open().ok()?;
-        self.restore(context, stored);
+        self.restore(features, stored);
         self.is_loaded.set(true);
         self.status_changed.notify_all();
         // The first write is a snapshot, which also supersedes any records that the load could not use.
@@ -215,14 +219,14 @@ impl Owner {
         }
     }
 
-    fn restore(&self, context: &Context, stored: StoredState) {
+    fn restore(&self, features: &Features, stored: StoredState) {
         let intact_end = stored.log_epoch.map_or(i64::MAX, |log_epoch| self.intact_end(log_epoch));
         for (group, mut machine) in stored.queues {
             if !is_injected(InjectedBug::QueueNotTruncated) && machine.truncate(intact_end) {
                 let partition = self.partition.log.name();
                 warn!(%partition, %group, offset = intact_end, "the log has lost records that a queue had read");
             }
-            self.insert(context, &group.into(), machine);
+            self.insert(features, &group.into(), machine);
         }
         let tombstones =
             stored.tombstones.into_iter().map(|(group, tombstone)| (group.into(), (tombstone, true)));
@@ -277,7 +281,8 @@ impl Owner {
     }
 
     /// Runs timers and starts background work. Returns when the owner closes.
-    async fn maintain(self: &Rc<Self>, context: &Rc<Context>) {
+    async fn maintain(self: &Rc<Self>, features: &Rc<Features>) {
+        let context = &features.context;
         while self.is_current() {
             // Without a consumer, nothing else moves a queue past hidden records, which would count as ready.
             let has_hidden = self.partition.log.flagged_offsets().is_some();
@@ -314,7 +319,7 @@ impl Owner {
                 queue.changed.notify_all();
                 reactor::yield_if_needed().await;
             }
-            self.delete_consumed(context);
+            self.delete_consumed(features);
             self.reclaim_space(context);
             reactor::yield_if_needed().await;
             let due = |queue: &Rc<Queue>| {
@@ -341,25 +346,31 @@ impl Owner {
     }
 
     /// With `retention.consumed`, advances the log start offset to the first record that any queue needs.
-    fn delete_consumed(self: &Rc<Self>, context: &Rc<Context>) {
+    fn delete_consumed(self: &Rc<Self>, features: &Rc<Features>) {
         let config = self.partition.config();
         if !(config.retention_consumed && config.has_delete_policy())
             || now_ms() < self.next_deletion_ms.get()
         {
             return;
         }
-        if context.shard.image().topic_by_id(&self.partition.id.topic).is_none_or(|topic| topic.internal) {
+        if features
+            .context
+            .shard
+            .image()
+            .topic_by_id(&self.partition.id.topic)
+            .is_none_or(|topic| topic.internal)
+        {
             return;
         }
-        if self.consumed_end(context).is_some() {
+        if self.consumed_end(features).is_some() {
             self.next_deletion_ms.set(i64::MAX);
-            let (owner, context) = (Rc::clone(self), Rc::clone(context));
+            let (owner, features) = (Rc::clone(self), Rc::clone(features));
             spawn("queue-retention", async move {
-                if owner.has_all_groups(&context).await
-                    && let Some(offset) = owner.consumed_end(&context)
+                if owner.has_all_groups(&features.context).await
+                    && let Some(offset) = owner.consumed_end(&features)
                 {
                     // Storage errors are logged, and the next run tries again.
-                    let _ = crate::tiering::delete_records(&context, &owner.partition, offset).await;
+                    let _ = crate::tiering::delete_records(&features.context, &owner.partition, offset).await;
                 }
                 owner.next_deletion_ms.set(now_ms() + MAINTENANCE_INTERVAL_MS * 9 / 10);
             });
@@ -368,7 +379,7 @@ impl Owner {
 
     /// Returns the offset below which no queue needs any record, if that is above the log start offset. Asks for the
     /// relocation of the pending delayed records that hold it back.
-    fn consumed_end(&self, context: &Rc<Context>) -> Option<i64> {
+    fn consumed_end(&self, features: &Rc<Features>) -> Option<i64> {
         let needed_from = |queue: Rc<Queue>| queue.machine.borrow().committed_start_offset();
         let needed = self.queues().into_iter().map(needed_from);
         let consumed =
@@ -376,10 +387,11 @@ impl Owner {
         // A follower that falls below the log start offset loses its producer state.
         let offset = consumed??.min(self.partition.lowest_in_sync_end());
         // Pending timers and the message IDs of the deduplication window exist only in the log.
-        let offset = offset.min(dedup::first_needed_offset(context, &self.partition));
-        context.timers.request_relocation(self.partition.id, offset);
+        let offset = offset.min(dedup::first_needed_offset(features, &self.partition));
+        features.timers.request_relocation(self.partition.id, offset);
         let offset = offset.min(self.partition.log.retention_limit().0);
-        (offset > self.partition.log_start_offset() && self.has_all_amqp_queues(context)).then_some(offset)
+        (offset > self.partition.log_start_offset() && self.has_all_amqp_queues(&features.context))
+            .then_some(offset)
     }
 
     /// Returns whether every group of the topic has its queue on this partition. Their coordinators create the

@@ -22,7 +22,7 @@ use super::journal::{Commit, now_ms};
 use super::owner::Owner;
 use super::stall;
 use super::{AcquireLimits, Delivery};
-use crate::context::Context;
+use crate::Features;
 
 /// The maximum number of invisible messages of one group on one partition, including pending retries.
 const LOCKS_MAX: u64 = 100_000;
@@ -109,11 +109,11 @@ impl PopQueue {
     ///
     /// This waits for as long as the share coordinator is unavailable. The call is cancel-safe.
     pub async fn find(
-        context: &Rc<Context>,
+        features: &Rc<Features>,
         partition: PartitionId,
         group: &str,
     ) -> Result<Option<Self>, ErrorCode> {
-        Ok(Owner::load(context, partition).await?.queue(&name_of(group)).map(Self))
+        Ok(Owner::load(features, partition).await?.queue(&name_of(group)).map(Self))
     }
 
     /// Like [`Self::find`], but creates a missing queue at `offset`, with a non-negative registration ID.
@@ -121,39 +121,39 @@ impl PopQueue {
     /// # Errors
     /// Fails with `COORDINATOR_NOT_AVAILABLE` if there is no memory for another queue.
     pub async fn create(
-        context: &Rc<Context>,
+        features: &Rc<Features>,
         partition: PartitionId,
         group: &str,
         registration: i64,
         offset: i64,
     ) -> Result<Self, ErrorCode> {
-        let (owner, name) = (Owner::load(context, partition).await?, name_of(group));
+        let (owner, name) = (Owner::load(features, partition).await?, name_of(group));
         if let Some(queue) = owner.queue(&name) {
             return Ok(Self(queue));
         }
-        check_memory(context)?;
+        check_memory(features)?;
         let offset = offset.clamp(owner.partition.log_start_offset(), owner.partition.high_watermark());
         let machine = broker_queue::Queue::new(Stamp(0, registration), offset, Policy::default());
-        Ok(Self(owner.insert(context, &name, machine)))
+        Ok(Self(owner.insert(features, &name, machine)))
     }
 
     /// Returns the POP queues of this shard, and waits until there is one.
-    pub async fn all(context: &Context) -> Vec<Self> {
+    pub async fn all(features: &Features) -> Vec<Self> {
         loop {
-            let owners: Vec<_> = context.queues.owners.borrow().values().cloned().collect();
+            let owners: Vec<_> = features.queues.owners.borrow().values().cloned().collect();
             let queues = owners.iter().flat_map(|owner| owner.queues());
             let found: Vec<_> = queues.filter(|queue| queue.driver.pop().is_some()).map(Self).collect();
             if !found.is_empty() {
                 return found;
             }
             drop(owners);
-            context.queues.pop_queue_added.notified().await;
+            features.queues.pop_queue_added.notified().await;
         }
     }
 
     /// Deletes the queue with its locks. `next_offset` is where the group continues, if it does.
-    pub fn delete(&self, context: &Context, next_offset: Option<i64>) {
-        let owner = context.queues.owners.borrow().get(&self.0.partition.id).cloned();
+    pub fn delete(&self, features: &Features, next_offset: Option<i64>) {
+        let owner = features.queues.owners.borrow().get(&self.0.partition.id).cloned();
         if let Some(owner) = owner.filter(|_| !self.is_closed()) {
             let reason = if next_offset.is_some() { Reason::Purged } else { Reason::Deleted };
             count_skipped(&self.0, reason, next_offset.unwrap_or(i64::MAX));

@@ -10,6 +10,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use broker_metadata::messaging::queue::QueueStorage;
+use broker_server::context::Context;
+use broker_server::rpc;
 use broker_shard::partition::Role;
 use broker_shard::queues::{QueueRequest, UnfinishedOffsets};
 use reactor::injected_bugs::{InjectedBug, is_injected};
@@ -19,8 +21,6 @@ use storage::types::LeaderEpoch;
 use super::handle::Queue;
 use super::journal::now_ms;
 use super::owner::{Owner, spawn};
-use crate::context::Context;
-use crate::rpc;
 
 /// The shortest time between two rounds.
 const INTERVAL_MS: i64 = 5_000;

@@ -16,7 +16,7 @@ use super::handle::Queue;
 use super::inspection::{priority_header, priority_level};
 use super::journal::now_ms;
 use super::owner::Owner;
-use crate::context::Context;
+use crate::Features;
 use crate::record_features::key_index::AMQP_PROPERTIES_HEADER;
 
 /// Returns the state of a visible record in each queue of a partition that this shard leads, ordered by group. Like
@@ -24,15 +24,16 @@ use crate::record_features::key_index::AMQP_PROPERTIES_HEADER;
 ///
 /// The result includes the internal groups of AMQP queues, regardless of their `x-filter`.
 pub(crate) async fn describe(
-    context: &Rc<Context>,
+    features: &Rc<Features>,
     partition: PartitionId,
     record: &RecordView<'_>,
 ) -> Result<Vec<DescribedDelivery>, ErrorCode> {
+    let context = &features.context;
     // Loading the queues would create this topic on a cluster that has never had any.
     if context.shard.image().topic(SHARE_TOPIC).is_none() {
         return Ok(Vec::new());
     }
-    let (owner, mut described) = (Owner::load(context, partition).await?, Vec::new());
+    let (owner, mut described) = (Owner::load(features, partition).await?, Vec::new());
     let image = context.shard.image();
     let definitions: BTreeMap<_, _> =
         image.messaging().queues_of_topic(&partition.topic).map(|queue| (queue.group(), queue)).collect();

@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use broker_coordinator::partition_for;
+use broker_server::context::Context;
+use broker_server::rpc;
 use broker_shard::PartitionId;
 use broker_shard::queues::{QueueRequest, QueueResponse, QueueStamp};
 use wire::kafka::{ErrorCode, Str};
 
 use super::journal::now_ms;
-use crate::context::Context;
-use crate::rpc;
+use crate::Features;
 
 /// How long the absence of a queue is remembered, at most.
 const ABSENCE_LIFETIME_MS: i64 = 1_000;
@@ -29,11 +30,11 @@ pub(super) struct AbsentQueues {
 /// Returns a stamp with which to recreate a group's queue on a partition, or `None` unless the group's coordinator
 /// has initialized that queue and the group has members.
 pub(super) async fn lookup(
-    context: &Rc<Context>,
+    features: &Rc<Features>,
     group: &Str,
     partition: PartitionId,
 ) -> Result<Option<QueueStamp>, ErrorCode> {
-    let (absent, key) = (&context.queues.absent, (partition, group.detached()));
+    let (absent, key) = (&features.queues.absent, (partition, group.detached()));
     if now_ms() >= absent.expires_ms.get() {
         absent.queues.borrow_mut().clear();
         absent.expires_ms.set(now_ms() + ABSENCE_LIFETIME_MS);
@@ -41,7 +42,7 @@ pub(super) async fn lookup(
     if absent.queues.borrow().contains(&key) {
         return Ok(None);
     }
-    let stamp = ask_coordinator(context, group, partition).await?;
+    let stamp = ask_coordinator(&features.context, group, partition).await?;
     if stamp.is_none() && absent.queues.borrow().len() < ABSENCES_MAX {
         absent.queues.borrow_mut().insert(key);
     }

@@ -12,17 +12,18 @@ use std::sync::Arc;
 
 use broker_config::ids::ShardId;
 use broker_metrics::attention::describe_client;
+use broker_server::context::Context;
+use broker_server::join::join_all;
+use broker_server::peer::Caller;
+use broker_server::route::Reach;
 use broker_shard::PartitionId;
 use reactor::resource::Reservation;
 use wire::kafka::ErrorCode;
 
 use super::Departure;
 use super::consumer::{self, Consumer};
-use crate::context::Context;
-use crate::join::join_all;
+use crate::Features;
 use crate::limits::{SHARE_SESSION_BYTES, SHARE_SESSION_PARTITION_BYTES, SHARE_SESSION_PARTITIONS_MAX};
-use crate::peer::Caller;
-use crate::route::Reach;
 
 /// The share sessions of one shard's connections.
 #[derive(Default)]
@@ -84,23 +85,24 @@ pub(super) struct SessionSample {
 /// # Errors
 /// Fails with `SHARE_SESSION_LIMIT_REACHED` if there are too many sessions or they use too much memory.
 pub async fn open(
-    context: &Rc<Context>,
+    features: &Rc<Features>,
     caller: &Caller<'_>,
     reach: Reach,
     consumer: &Consumer,
     update: &SessionUpdate,
 ) -> Result<SessionView, ErrorCode> {
+    let context = &features.context;
     let consumer = Arc::new(Consumer { group: consumer.group.detached(), name: consumer.name.detached() });
     let replace = |shard| {
         let consumer = Arc::clone(&consumer);
-        context.on_shard(shard, move |home| async move {
+        features.on_shard(shard, move |home| async move {
             home.queues.sessions.remove(&consumer);
             home.queues.sessions.by_consumer.borrow().len()
         })
     };
     let elsewhere: usize =
         join_all(other_shards(context, reach).map(replace)).await.into_iter().flatten().sum();
-    let sessions = &context.queues.sessions;
+    let sessions = &features.queues.sessions;
     sessions.remove(&consumer);
     let has_room =
         elsewhere + sessions.by_consumer.borrow().len() < context.config.queue.sessions_max as usize;
@@ -133,14 +135,14 @@ pub async fn open(
 /// Fails with `SHARE_SESSION_NOT_FOUND` or `INVALID_SHARE_SESSION_EPOCH`, or with `SHARE_SESSION_LIMIT_REACHED`
 /// if the session would become too large. The consumer must then open a new session.
 pub async fn advance(
-    context: &Rc<Context>,
+    features: &Rc<Features>,
     caller: &Caller<'_>,
     reach: Reach,
     consumer: Consumer,
     epoch: i32,
     update: Option<SessionUpdate>,
 ) -> Result<SessionView, ErrorCode> {
-    find(context, caller, reach, move |home| {
+    find(features, caller, reach, move |home| {
         let mut sessions = home.queues.sessions.by_consumer.borrow_mut();
         let session = sessions.get_mut(&consumer)?;
         if session.next_epoch != epoch {
@@ -149,7 +151,7 @@ pub async fn advance(
         let partitions = update.as_ref().map_or(Ok(Vec::new()), |update| session.update(update));
         Some(partitions.map(|partitions| {
             session.next_epoch = epoch.checked_add(1).unwrap_or(1);
-            session.view(home, partitions)
+            session.view(&home.context, partitions)
         }))
     })
     .await
@@ -161,40 +163,40 @@ pub async fn advance(
 /// # Errors
 /// Fails with `SHARE_SESSION_NOT_FOUND`.
 pub async fn close(
-    context: &Rc<Context>,
+    features: &Rc<Features>,
     caller: &Caller<'_>,
     reach: Reach,
     consumer: Consumer,
 ) -> Result<SessionView, ErrorCode> {
-    find(context, caller, reach, move |home| {
+    find(features, caller, reach, move |home| {
         let session = home.queues.sessions.remove(&consumer)?;
-        Some(Ok(session.view(home, session.partitions.iter().copied().collect())))
+        Some(Ok(session.view(&home.context, session.partitions.iter().copied().collect())))
     })
     .await
 }
 
 /// Ends the sessions that a closed connection had opened, and releases their records.
-pub async fn end_for_connection(context: &Rc<Context>, connection: u64) {
-    let sessions = &context.queues.sessions;
+pub async fn end_for_connection(features: &Rc<Features>, connection: u64) {
+    let sessions = &features.queues.sessions;
     sessions.remote_shards.borrow_mut().remove(&connection);
     while let Some(session) = sessions.remove_one_of(connection) {
         // A shutdown is not the consumer's failure, and must not take its records to the delivery limit.
-        if !context.stopping.has_begun() {
+        if !features.context.stopping.has_begun() {
             let partitions: Vec<_> = session.partitions.into_iter().collect();
             // Boxed to keep the future of every connection small.
-            Box::pin(consumer::release(context, &session.consumer, &partitions, Departure::Lost)).await;
+            Box::pin(consumer::release(features, &session.consumer, &partitions, Departure::Lost)).await;
         }
     }
 }
 
 impl SessionView {
     /// Returns whether the session has been neither closed nor replaced since.
-    pub(super) async fn is_open(&self, context: &Rc<Context>) -> bool {
+    pub(super) async fn is_open(&self, features: &Rc<Features>) -> bool {
         let (consumer, id) = (Arc::clone(&self.consumer), self.id);
-        let check = move |home: Rc<Context>| async move {
+        let check = move |home: Rc<Features>| async move {
             home.queues.sessions.by_consumer.borrow().get(&consumer).is_some_and(|session| session.id == id)
         };
-        context.on_shard(self.shard, check).await.unwrap_or(false)
+        features.on_shard(self.shard, check).await.unwrap_or(false)
     }
 }
 
@@ -259,19 +261,21 @@ impl Session {
 
 /// Calls `visit` on one shard after another, until it finds the session and returns a result.
 async fn find(
-    context: &Rc<Context>,
+    features: &Rc<Features>,
     caller: &Caller<'_>,
     reach: Reach,
-    visit: impl Fn(&Context) -> Option<Result<SessionView, ErrorCode>> + Send + Sync + 'static,
+    visit: impl Fn(&Features) -> Option<Result<SessionView, ErrorCode>> + Send + Sync + 'static,
 ) -> Result<SessionView, ErrorCode> {
-    if let Some(result) = visit(context) {
+    if let Some(result) = visit(features) {
         return result;
     }
-    let (visit, remote_shards) = (Arc::new(visit), &context.queues.sessions.remote_shards);
+    let (visit, remote_shards) = (Arc::new(visit), &features.queues.sessions.remote_shards);
     let last = remote_shards.borrow().get(&caller.peer.connection).copied();
-    for shard in last.into_iter().chain(other_shards(context, reach).filter(|shard| Some(*shard) != last)) {
+    for shard in
+        last.into_iter().chain(other_shards(&features.context, reach).filter(|shard| Some(*shard) != last))
+    {
         let visit = Arc::clone(&visit);
-        if let Ok(Some(result)) = context.on_shard(shard, move |home| async move { visit(&home) }).await {
+        if let Ok(Some(result)) = features.on_shard(shard, move |home| async move { visit(&home) }).await {
             remote_shards.borrow_mut().insert(caller.peer.connection, shard);
             return result;
         }

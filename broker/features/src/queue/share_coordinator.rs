@@ -5,16 +5,16 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use broker_config::ids::ShardAddress;
+use broker_server::context::Context;
+use broker_server::join::join_all;
+use broker_server::rpc::{self, HasLeader};
+use broker_server::yielding;
 use broker_shard::PartitionId;
 use broker_shard::queues::{PartitionKey, QueueRequest};
 use broker_shard::share_state::{StateRequest, StateResponse};
 use wire::kafka::ErrorCode;
 
 use super::state_log::find_coordinator;
-use crate::context::Context;
-use crate::join::join_all;
-use crate::rpc::{self, HasLeader};
-use crate::yielding;
 
 /// The interval at which leaders are told about their queues, and the state of deleted topics is swept.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);

@@ -20,8 +20,8 @@ use storage::types::LeaderEpoch;
 use tracing::warn;
 use wire::kafka::{ErrorCode, Str};
 
-use crate::context::Context;
-use crate::rpc;
+use broker_server::context::Context;
+use broker_server::rpc;
 
 /// The initial and maximum delay before a request is repeated. New metadata ends the delay.
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(250));

@@ -2,11 +2,11 @@
 
 use std::cell::Cell;
 
+use broker_server::context::Context;
 use tracing::warn;
 
 use super::handle::Queue;
 use super::journal::now_ms;
-use crate::context::Context;
 
 /// The shortest time between two warnings of the same kind about one queue.
 const WARNING_INTERVAL_MS: i64 = 60_000;

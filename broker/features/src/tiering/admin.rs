@@ -11,15 +11,16 @@ use broker_metadata::view::{Access, Operation, TopicRef};
 use broker_operations::remote::{
     Adopt, Adopted, Check, Checked, Keep, ListUnknownPrefixes, Node, Partition, Status, Tier,
 };
+use broker_server::context::Context;
+use broker_server::operations::{Caller, Reply, gather_shards, invalid};
 use broker_shard::partition::Role;
 use serde_derive::{Deserialize, Serialize};
 use tracing::info;
 use wire::kafka::{ErrorCode, Uuid};
 
 use super::{Result, TieringError, bucket, claims};
-use crate::context::Context;
+use crate::Features;
 use crate::limits::{ADOPTION_ATTEMPTS_MAX, REMOTE_CHECK_DURATION, REMOTE_STATUS_ROWS_MAX};
-use crate::operations::{Caller, Reply, gather_shards, invalid};
 
 broker_operations::operations! {
     "remote/report": ReportShard => ShardReport;
@@ -65,8 +66,10 @@ fn to_error(error: impl Into<TieringError>) -> CommandError {
 }
 
 async fn report_shard(Caller { context, .. }: Caller, request: ReportShard) -> Reply<ShardReport> {
+    let features = Features::of(&context)
+        .ok_or_else(|| CommandError::new(ErrorCode::BrokerNotAvailable, "The shard is stopping."))?;
     let mut logs = Vec::new();
-    for replica in context.tiering.replicas() {
+    for replica in features.tiering.replicas() {
         let partition = &replica.partition;
         let key = (partition.id.topic.0, partition.id.index);
         if partition.leadership().role == Role::Leader
@@ -82,7 +85,7 @@ async fn report_shard(Caller { context, .. }: Caller, request: ReportShard) -> R
         }
         reactor::yield_if_needed().await;
     }
-    let access = context.tiering.access.borrow().clone();
+    let access = features.tiering.access.borrow().clone();
     let problem = match (bucket(&context), access) {
         (Err(error), _) => Some(error.to_string()),
         (_, None) => Some("the bucket has not responded yet".to_owned()),

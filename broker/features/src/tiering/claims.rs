@@ -14,6 +14,8 @@ use broker_config::ids::ShardId;
 use broker_controller::commands::tiering::ChangeOwnership;
 use broker_metadata::records::remote::{ClaimId, NodeIdentity, PartitionKey, RemotePointer};
 use broker_metadata::remote::RemoteState;
+use broker_server::context::Context;
+use broker_server::operations::is_coordinator;
 use bytes::Bytes;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use rkyv::util::AlignedVec;
@@ -21,9 +23,8 @@ use rkyv::{Archive, Deserialize, Serialize, rancor};
 use tracing::{info, warn};
 
 use super::{Result, TieringError, bucket, propose};
-use crate::context::Context;
+use crate::Features;
 use crate::limits::{CLAIMS_KEPT, TIERING_RETRY_DELAY};
-use crate::operations::is_coordinator;
 
 /// The format version. A claim has two checksummed parts: this byte with the token, and an archive of the pointers.
 const FORMAT: u8 = 1;
@@ -37,13 +38,14 @@ const CONFIRM_RETRY_TIME: Duration = Duration::from_secs(5);
 struct ClaimedPointers(Vec<(PartitionKey, RemotePointer)>);
 
 /// Periodically checks this node's access to the bucket, claims new pointers, and tells all shards the outcome.
-pub(super) async fn run(context: Rc<Context>) {
+pub(super) async fn run(features: Rc<Features>) {
+    let context = &features.context;
     let interval = Duration::from_millis(context.config.tiering.claim_interval_ms);
     let (metrics, mut seen_claim, mut is_probed) = (&context.shard.metrics, None, false);
     let (mut succeeded_at, mut has_warned) = (reactor::now(), false);
     loop {
-        let outcome = check(&context, seen_claim, &mut is_probed).await;
-        seen_claim = state(&context).latest_claim;
+        let outcome = check(context, seen_claim, &mut is_probed).await;
+        seen_claim = state(context).latest_claim;
         match &outcome {
             Ok(()) => {
                 succeeded_at = reactor::now();
@@ -64,11 +66,11 @@ pub(super) async fn run(context: Rc<Context>) {
         {
             gauge.change(gauge.get(), is_set.into());
         }
-        publish(&context, outcome.map_err(|error| error.to_string())).await;
+        publish(&features, outcome.map_err(|error| error.to_string())).await;
         let next_check = reactor::now() + interval;
         loop {
             reactor::sleep(next_check.since(reactor::now()).min(TIERING_RETRY_DELAY)).await;
-            let remote = state(&context);
+            let remote = state(context);
             let has_news =
                 !remote.candidates.is_empty() || remote.confirmed_claim.is_none() || remote.fence.is_some();
             if has_failed || has_news || reactor::now() >= next_check {
@@ -282,14 +284,14 @@ fn header(token: u64) -> Bytes {
     seal(&[&[FORMAT][..], &token.to_be_bytes()].concat())
 }
 
-async fn publish(context: &Rc<Context>, outcome: Result<(), String>) {
-    if context.tiering.access.borrow().as_ref() == Some(&outcome) {
+async fn publish(features: &Rc<Features>, outcome: Result<(), String>) {
+    if features.tiering.access.borrow().as_ref() == Some(&outcome) {
         return;
     }
-    for shard in (0..context.mesh.shards()).map(ShardId) {
+    for shard in (0..features.context.mesh.shards()).map(ShardId) {
         let outcome = Some(outcome.clone());
         // A shard that has stopped uploads nothing.
-        let _ = context
+        let _ = features
             .on_shard_uncounted(shard, |other| async move { other.tiering.access.replace(outcome) })
             .await;
     }

@@ -12,17 +12,18 @@ use broker_bucket::{Manifest, sequence_of};
 use broker_controller::commands::tiering::ChangeOwnership;
 use broker_metadata::records::backup::OperationKind;
 use broker_metadata::records::remote::{PartitionKey, RemotePointer};
+use broker_server::operations::is_coordinator;
 use futures_util::future::try_join_all;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use tracing::warn;
 
 use super::{Result, bucket, may_write, partition_dir, propose};
-use crate::context::Context;
+use crate::Features;
 use crate::limits::{TIERING_RETRY_DELAY, TIERING_STEPS_MAX};
-use crate::operations::is_coordinator;
 
 /// Notes the claimed pointers, waits for the deletion delay, and then deletes what they do not refer to.
-pub(super) async fn run(context: Rc<Context>) {
+pub(super) async fn run(features: Rc<Features>) {
+    let context = &features.context;
     let delay = Duration::from_millis(context.config.tiering.delete_delay_ms);
     let mut swept = BTreeMap::new();
     loop {
@@ -31,7 +32,7 @@ pub(super) async fn run(context: Rc<Context>) {
         let before = std::mem::take(&mut swept);
         for (partition, pointer) in &marked.claimed {
             reactor::yield_if_needed().await;
-            let sweep = Sweep { context: &context, partition, pointer, adopted_at: marked.adopted_at };
+            let sweep = Sweep { features: &features, partition, pointer, adopted_at: marked.adopted_at };
             let is_unchanged = before.get(partition) == Some(&pointer.sequence);
             match if is_unchanged { Ok(true) } else { sweep.run().await } {
                 Ok(true) => _ = swept.insert(*partition, pointer.sequence),
@@ -47,7 +48,7 @@ pub(super) async fn run(context: Rc<Context>) {
 
 /// The deletion of one partition's unreferenced objects.
 struct Sweep<'a> {
-    context: &'a Context,
+    features: &'a Features,
     partition: &'a PartitionKey,
     pointer: &'a RemotePointer,
     adopted_at: u64,
@@ -59,8 +60,10 @@ impl Sweep<'_> {
         if !self.may_delete().await {
             return Ok(false);
         }
-        let (bucket, dir) =
-            (bucket(self.context)?, partition_dir(&self.context.shard.image(), self.partition));
+        let (bucket, dir) = (
+            bucket(&self.features.context)?,
+            partition_dir(&self.features.context.shard.image(), self.partition),
+        );
         let manifest = Manifest::load(&bucket, &self.pointer.manifest).await?;
         let mut referenced = BTreeSet::from([self.pointer.manifest.clone()]);
         for key in manifest.keys(&bucket).await? {
@@ -83,11 +86,11 @@ impl Sweep<'_> {
                     return Ok(false);
                 }
                 try_join_all(objects.iter().map(|object| bucket.delete(&object.key))).await?;
-                self.context.shard.metrics.tiering_deleted_objects.add(objects.len() as u64);
+                self.features.context.shard.metrics.tiering_deleted_objects.add(objects.len() as u64);
             }
         }
         if self.pointer.is_tombstone() {
-            propose(self.context, ChangeOwnership::Forget(*self.partition)).await?;
+            propose(&self.features.context, ChangeOwnership::Forget(*self.partition)).await?;
         }
         Ok(true)
     }
@@ -95,14 +98,14 @@ impl Sweep<'_> {
     /// Waits for a running backup, and returns whether the current pointer still descends from the marked one.
     async fn may_delete(&self) -> bool {
         let operation =
-            || self.context.shard.with_image(|image| Some(image.backups().running.as_ref()?.kind));
+            || self.features.context.shard.with_image(|image| Some(image.backups().running.as_ref()?.kind));
         while operation() == Some(OperationKind::Create) {
             reactor::sleep(TIERING_RETRY_DELAY).await;
         }
-        let image = self.context.shard.image();
+        let image = self.features.context.shard.image();
         let remote = image.remote();
-        may_write(self.context)
-            && is_coordinator(self.context)
+        may_write(self.features)
+            && is_coordinator(&self.features.context)
             && remote.adopted_at == self.adopted_at
             && !remote.offers.contains_key(self.partition)
             && remote

@@ -6,12 +6,13 @@ use std::rc::Rc;
 use broker_bucket::{Manifest, ObjectEntry, new_key};
 use broker_controller::commands::tiering::{ChangePointer, PointerChange};
 use broker_metadata::records::remote::{Offer, PartitionKey, RemotePointer};
+use broker_server::context::Context;
 use broker_shard::partition::{Leadership, Partition, Role};
 use storage::types::LeaderEpoch;
 use tracing::warn;
 
 use super::{Result, bucket, partition_dir, propose};
-use crate::context::Context;
+use crate::Features;
 
 /// A replica of a tiered partition.
 pub(super) struct TieredReplica {
@@ -30,6 +31,7 @@ impl TieredReplica {
 
 /// One step of a leader. The controller rejects its result if the leader epoch or the sequence has changed since.
 pub(super) struct Leader<'a> {
+    pub(super) features: &'a Rc<Features>,
     pub(super) context: &'a Rc<Context>,
     pub(super) replica: &'a TieredReplica,
     pub(super) partition: &'a Rc<Partition>,
@@ -41,8 +43,8 @@ pub(super) struct Leader<'a> {
 
 impl<'a> Leader<'a> {
     /// Starts a step, if the replica is the leader and has the pointer of the shard's image.
-    pub(super) fn begin(context: &'a Rc<Context>, replica: &'a TieredReplica) -> Option<Self> {
-        let (partition, image) = (&replica.partition, context.shard.image());
+    pub(super) fn begin(features: &'a Rc<Features>, replica: &'a TieredReplica) -> Option<Self> {
+        let (partition, image) = (&replica.partition, features.context.shard.image());
         let (Leadership { role, epoch }, id) = (partition.leadership(), partition.id);
         if role != Role::Leader {
             replica.problem.take();
@@ -51,7 +53,8 @@ impl<'a> Leader<'a> {
         let key = (id.topic.0, id.index);
         let is_settled = partition.remote_pointer().as_ref() == image.remote().pointer(&id.topic, id.index);
         is_settled.then(|| Self {
-            context,
+            features,
+            context: &features.context,
             replica,
             partition,
             key,

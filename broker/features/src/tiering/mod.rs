@@ -29,6 +29,7 @@ use broker_controller::command::{Command, CommandError, Mode};
 use broker_controller::commands::tiering::{ChangePointer, PointerChange};
 use broker_metadata::image::{MetadataImage, Topic};
 use broker_metadata::records::remote::PartitionKey;
+use broker_server::context::Context;
 use broker_shard::PartitionId;
 use broker_shard::partition::{Partition, Role};
 use futures_util::future::select;
@@ -36,7 +37,7 @@ use reactor::sync::Notify;
 use reactor::{Priority, SchedulingGroup};
 use wire::kafka::{ErrorCode, Uuid};
 
-use crate::context::Context;
+use crate::Features;
 pub use claims::confirm_claim;
 use leader::TieredReplica;
 
@@ -92,54 +93,56 @@ impl Tiering {
 }
 
 /// Registers `corelane remote`, and starts the node's tasks if it has a bucket.
-pub fn start(context: &Rc<Context>) {
+pub(crate) fn start(features: &Rc<Features>) {
+    let context = &features.context;
     admin::register(context);
     if context.shard.index.0 == 0 && context.shard.bucket().is_some() {
-        spawn(context, "remote-claims", claims::run(Rc::clone(context)));
-        spawn(context, "remote-garbage", garbage::run(Rc::clone(context)));
+        spawn(context, "remote-claims", claims::run(Rc::clone(features)));
+        spawn(context, "remote-garbage", garbage::run(Rc::clone(features)));
     }
 }
 
 /// Starts tiering this shard's replicas of a topic, if it is tiered. Call this whenever the topic changes.
-pub async fn start_for_topic(context: &Rc<Context>, topic: &Topic) {
+pub(crate) async fn start_for_topic(features: &Rc<Features>, topic: &Topic) {
+    let context = &features.context;
     if !topic.config.remote_storage {
         return;
     }
     for partition in &topic.partitions {
         let id = PartitionId { topic: topic.id, index: partition.index };
         if let Some(partition) = context.shard.partition_if_open(id) {
-            let mut replicas = context.tiering.replicas.borrow_mut();
+            let mut replicas = features.tiering.replicas.borrow_mut();
             if replicas.get(&id).is_none_or(|known| !Rc::ptr_eq(&known.partition, &partition)) {
                 replicas.insert(id, Rc::new(TieredReplica::new(partition)));
             }
         }
         reactor::yield_if_needed().await;
     }
-    if !context.tiering.has_tasks.replace(true) {
-        spawn(context, "remote-upload", upload::run(Rc::clone(context)));
-        spawn(context, "remote-reconcile", reconcile::run(Rc::clone(context)));
+    if !features.tiering.has_tasks.replace(true) {
+        spawn(context, "remote-upload", upload::run(Rc::clone(features)));
+        spawn(context, "remote-reconcile", reconcile::run(Rc::clone(features)));
     }
 }
 
 /// Stops tiering a replica that is leaving this shard. A step in progress is fenced like that of a previous leader.
-pub fn release(context: &Context, id: PartitionId) {
-    context.tiering.replicas.borrow_mut().remove(&id);
+pub(crate) fn release(features: &Features, id: PartitionId) {
+    features.tiering.replicas.borrow_mut().remove(&id);
 }
 
 /// Gives the shard's tiered replicas the pointers of the next image, after its topic changes have been applied.
-pub async fn update_pointers(context: &Context, image: &MetadataImage) {
+pub(crate) async fn update_pointers(features: &Features, image: &MetadataImage) {
     let mut needs_reconciling = false;
-    for replica in context.tiering.replicas() {
+    for replica in features.tiering.replicas() {
         let (partition, role) = (&replica.partition, replica.partition.leadership().role);
         partition.update_remote_pointer(image);
         needs_reconciling |= role == Role::Leader && partition.is_behind_bucket();
         if role == Role::Removed || !partition.config().remote_storage {
-            context.tiering.replicas.borrow_mut().remove(&partition.id);
+            features.tiering.replicas.borrow_mut().remove(&partition.id);
         }
         reactor::yield_if_needed().await;
     }
     if needs_reconciling {
-        context.tiering.needs_reconciling.notify_one();
+        features.tiering.needs_reconciling.notify_one();
     }
 }
 
@@ -179,11 +182,11 @@ pub fn partition_dir(image: &MetadataImage, partition: &PartitionKey) -> String 
 }
 
 /// Returns whether the cluster has tiered records, and this node has no bucket, is fenced or failed its last check.
-pub(crate) fn has_bucket_fault(context: &Context) -> bool {
-    let image = context.shard.image();
-    let is_unusable = context.shard.bucket().is_none()
+pub(crate) fn has_bucket_fault(features: &Features) -> bool {
+    let image = features.context.shard.image();
+    let is_unusable = features.context.shard.bucket().is_none()
         || image.remote().fence.is_some()
-        || matches!(*context.tiering.access.borrow(), Some(Err(_)));
+        || matches!(*features.tiering.access.borrow(), Some(Err(_)));
     let has_replicas = image.node(image.local_node()).is_some_and(|node| !node.roles.is_voter_only);
     is_unusable && has_replicas && image.remote().current.values().any(|pointer| !pointer.is_empty())
 }
@@ -196,8 +199,9 @@ fn bucket(context: &Context) -> Result<Bucket> {
 }
 
 /// Returns whether this node may upload records, and delete them locally or in the bucket.
-fn may_write(context: &Context) -> bool {
-    matches!(*context.tiering.access.borrow(), Some(Ok(()))) && context.shard.image().remote().fence.is_none()
+fn may_write(features: &Features) -> bool {
+    matches!(*features.tiering.access.borrow(), Some(Ok(())))
+        && features.context.shard.image().remote().fence.is_none()
 }
 
 async fn propose(context: &Context, command: impl Command<Response = ()>) -> Result<()> {

@@ -19,26 +19,26 @@ use wire::kafka::record_batch::{Batch, Batches};
 
 use super::leader::Leader;
 use super::{Result, TieringError, bucket};
-use crate::context::Context;
+use crate::Features;
 use crate::limits::{TIERING_READ_BYTES, TIERING_RETRY_DELAY, TIERING_STEPS_MAX};
 
 /// Reconciles the shard's leaders that are behind the bucket. They do not wait for a round of uploads.
-pub(super) async fn run(context: Rc<Context>) {
-    let context = &context;
+pub(super) async fn run(features: Rc<Features>) {
+    let features = &features;
     loop {
-        let round = stream::iter(context.tiering.replicas()).for_each_concurrent(
+        let round = stream::iter(features.tiering.replicas()).for_each_concurrent(
             TIERING_STEPS_MAX,
             |replica| async move {
                 reactor::yield_if_needed().await;
                 if replica.partition.is_behind_bucket()
-                    && let Some(leader) = Leader::begin(context, &replica)
+                    && let Some(leader) = Leader::begin(features, &replica)
                 {
                     leader.finish(Box::pin(leader.reconcile()).await);
                 }
             },
         );
         round.await;
-        let _ = reactor::timeout(TIERING_RETRY_DELAY, context.tiering.needs_reconciling.notified()).await;
+        let _ = reactor::timeout(TIERING_RETRY_DELAY, features.tiering.needs_reconciling.notified()).await;
     }
 }
 

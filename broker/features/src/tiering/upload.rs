@@ -20,7 +20,7 @@ use wire::kafka::record_batch::Batches;
 
 use super::leader::Leader;
 use super::{Result, TieringError, bucket, claims, may_write};
-use crate::context::Context;
+use crate::Features;
 use crate::limits::{TIERING_READ_BYTES, TIERING_STEPS_MAX};
 use crate::record_features::dedup;
 
@@ -31,7 +31,8 @@ struct UploadBudget {
 }
 
 /// Checks the shard's tiered partitions in rounds. Each uploads at most one object per round.
-pub(super) async fn run(context: Rc<Context>) {
+pub(super) async fn run(features: Rc<Features>) {
+    let context = &features.context;
     let (settings, metrics) = (&context.config.tiering, &context.shard.metrics);
     let memory_bytes = context.shard.ledger.limit(Budget::Uploads) as u64;
     let budget = UploadBudget {
@@ -44,12 +45,12 @@ pub(super) async fn run(context: Rc<Context>) {
             reactor::sleep(Duration::from_millis(settings.task_interval_ms)).await;
         }
         let [remote_bytes, backlog_bytes, stalled] = &<[Cell<u64>; 3]>::default();
-        let (context, budget, has_uploaded) = (&context, &budget, &has_uploaded);
-        let round = stream::iter(context.tiering.replicas()).for_each_concurrent(
+        let (features, budget, has_uploaded) = (&features, &budget, &has_uploaded);
+        let round = stream::iter(features.tiering.replicas()).for_each_concurrent(
             TIERING_STEPS_MAX,
             |replica| async move {
                 reactor::yield_if_needed().await;
-                let Some(leader) = Leader::begin(context, &replica) else { return };
+                let Some(leader) = Leader::begin(features, &replica) else { return };
                 let partition = leader.partition;
                 if !partition.is_behind_bucket() && leader.finish(leader.maintain(budget).await) == Some(true)
                 {
@@ -83,7 +84,7 @@ impl Leader<'_> {
             let text = "conflict: the log and the bucket have different records; choose with `corelane remote adopt --keep`";
             return Err(TieringError::Blocked(text.to_owned()));
         }
-        if !may_write(self.context) || self.partition.check_established().is_err() {
+        if !may_write(self.features) || self.partition.check_established().is_err() {
             return Ok(false);
         }
         let local_start = log.start_offset().0;
@@ -135,7 +136,7 @@ impl Leader<'_> {
 
     /// Returns the first offset from which a replica rebuilds its pending timers and its deduplication window.
     fn needed_from(&self) -> i64 {
-        self.partition.log.retention_limit().0.min(dedup::first_needed_offset(self.context, self.partition))
+        self.partition.log.retention_limit().0.min(dedup::first_needed_offset(self.features, self.partition))
     }
 
     /// Deletes the local records that are below the log start offset, or claimed and beyond the local retention.
@@ -183,7 +184,7 @@ impl Leader<'_> {
         let (mut builder, mut lacks_timestamps) = (ObjectBuilder::new(from), false);
         while builder.end() < stable && builder.bytes() < bytes_max {
             let (offset, left) = (builder.end(), (bytes_max - builder.bytes()) as usize);
-            if offset < log.start_offset().0 || !self.is_current() || !may_write(self.context) {
+            if offset < log.start_offset().0 || !self.is_current() || !may_write(self.features) {
                 return Ok(None);
             }
             let read = log.read_committed(Offset(offset), left.min(TIERING_READ_BYTES)).await;

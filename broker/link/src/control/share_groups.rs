@@ -8,9 +8,9 @@ use std::rc::Rc;
 
 use broker_coordinator::Caller;
 use broker_coordinator::runtime::GroupRuntime;
+use broker_features::queue::commands;
 use broker_metadata::image::Topic;
 use broker_server::context::Context;
-use broker_server::queue::commands;
 use broker_shard::PartitionId;
 use broker_shard::queues::QueueCommand;
 use wire::kafka::describe_share_group_offsets::{

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::rc::Rc;
 
+use broker_features::tiering::raise_log_start;
 use broker_metadata::records::link::{LinkDefinition, Mirror};
 use broker_metrics::discards::Reason;
 use broker_server::context::Context;
-use broker_server::tiering::raise_log_start;
 use broker_shard::PartitionId;
 use broker_shard::partition::{MirrorWriter, Partition};
 use futures_util::future::{Either, join_all, join3, select};

@@ -11,9 +11,9 @@ use std::ops::Range;
 use std::pin::pin;
 use std::rc::{Rc, Weak};
 
+use broker_features::queue::coalesced;
 use broker_ledger::Charge;
 use broker_metadata::messaging::queue::QueueType;
-use broker_server::queue::coalesced;
 use futures_util::future::select;
 use reactor::sync::Notify;
 use tracing::info;

@@ -1,10 +1,10 @@
 //! Reports the backlog of a queue, its stuck consumers, and the dead letters that accumulate in it.
 
+use broker_features::queue::stall::Activity;
 use broker_metadata::messaging::jms;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueType, STOMP_SUBSCRIPTION_PREFIX};
 use broker_metrics::attention::{Backlog, Finding, Growth, Report, Subject, SubjectKind, Symptom};
 use broker_metrics::protocols::ClientProtocol;
-use broker_server::queue::stall::Activity;
 use wire::amqp::table::ValueView;
 
 use super::queue::{Host, State};

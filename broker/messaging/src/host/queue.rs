@@ -6,11 +6,11 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use broker_features::queue::stall::{Activity, Stall};
 use broker_metadata::messaging::arguments::PIPELINES;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueType};
 use broker_metadata::messaging::settings::DeliveryRules;
 use broker_metrics::queues::QueueEvents;
-use broker_server::queue::stall::{Activity, Stall};
 use broker_server::rpc::Message as _;
 use reactor::Instant;
 use reactor::resource::ClientKey;

@@ -5,9 +5,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_config::ids::ShardId;
+use broker_features::queue::metrics::pause;
 use broker_metrics::queues::{QueueSeries, QueueTotals};
 use broker_server::monitor::MONITOR_SHARD;
-use broker_server::queue::metrics::pause;
 use broker_server::yielding;
 use reactor::Priority;
 use reactor::metrics::{Counter, Gauge};

@@ -32,10 +32,10 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
+use broker_features::limits::MESSAGE_ID_BYTES;
 use broker_ledger::{Budget, Charge, Owner, Pool};
 use broker_metadata::messaging::queue::QueueDefinition;
 use broker_metrics::discards::{Reason, Resource};
-use broker_server::limits::MESSAGE_ID_BYTES;
 use bytes::Bytes;
 use futures_util::future::{LocalBoxFuture, ready};
 use reactor::resource::ClientKey;

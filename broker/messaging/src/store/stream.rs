@@ -11,11 +11,11 @@ use std::ops::Range;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
+use broker_features::queue::reader::Reader;
 use broker_filter::{Filter, JmsSelector};
 use broker_metadata::messaging::queue::QueueDefinition;
 use broker_metrics::activity::Traffic;
 use broker_server::context::Context;
-use broker_server::queue::reader::Reader;
 use broker_shard::PartitionId;
 use broker_shard::batch_codec::DecodedBatch;
 use broker_shard::partition::{Isolation, Leadership, OffsetQuery, Partition};

@@ -9,7 +9,7 @@ mod sampling;
 use std::rc::Rc;
 
 use broker_config::ids::ShardId;
-use broker_server::context::Context;
+use broker_features::Features;
 use broker_server::join::join_all;
 use broker_server::moves::{DRIVER_SHARD, move_partitions};
 use futures_util::future::join;
@@ -27,18 +27,20 @@ struct Sample {
 }
 
 /// Starts the node's task, if this is its shard and the node has shards between which partitions can move.
-pub(super) fn spawn(context: &Rc<Context>) {
+pub(super) fn spawn(features: &Rc<Features>) {
+    let context = &features.context;
     if context.shard.index == DRIVER_SHARD && context.mesh.shards() > context.config.disk_count() {
         // A background task would be late exactly when its shard is saturated.
-        reactor::spawn(Priority::Latency, "balancer", run(Rc::clone(context))).detach();
+        reactor::spawn(Priority::Latency, "balancer", run(Rc::clone(features))).detach();
     }
 }
 
-async fn run(context: Rc<Context>) {
+async fn run(features: Rc<Features>) {
+    let context = &features.context;
     let mut policy = Policy::new(context.mesh.shards(), context.config.disk_count());
     let mut previous = None;
     while !context.stopping.has_begun() {
-        let sampling = sample(&context, previous.take(), policy.shards_to_profile());
+        let sampling = sample(&features, previous.take(), policy.shards_to_profile());
         let Ok(Some(Sample { before, after, activities })) =
             reactor::timeout(LOAD_SAMPLE_TIMEOUT, sampling).await
         else {
@@ -56,7 +58,7 @@ async fn run(context: Rc<Context>) {
         let plans = policy.plan(activities.into_iter().map(profile).collect());
         previous = plans.is_empty().then_some(after);
         for Plan { resource, moves } in plans {
-            let results = move_partitions(&context, moves.clone(), resource.reason()).await;
+            let results = move_partitions(context, moves.clone(), resource.reason()).await;
             policy.record_attempts(moves.iter().zip(results).map(|((id, _), result)| (*id, result.is_ok())));
         }
     }
@@ -65,28 +67,29 @@ async fn run(context: Rc<Context>) {
 /// Measures all shards, and the partitions of `profiled`, for one interval. `previous` has the counters with which the
 /// last interval ended, if this one follows it directly.
 async fn sample(
-    context: &Rc<Context>,
+    features: &Features,
     previous: Option<Vec<Counters>>,
     profiled: Vec<ShardId>,
 ) -> Option<Sample> {
     let before = match previous {
         Some(counters) => counters,
-        None => read_counters(context).await?,
+        None => read_counters(features).await?,
     };
     let measurements = profiled.into_iter().map(|shard| async move {
-        Some((shard, context.on_shard_uncounted(shard, sampling::measure_partitions).await.ok()?))
+        Some((shard, features.on_shard_uncounted(shard, sampling::measure_partitions).await.ok()?))
     });
     let ((), activities) = join(reactor::sleep(LOAD_SAMPLE_INTERVAL), join_all(measurements)).await;
-    let after = read_counters(context).await?;
+    let after = read_counters(features).await?;
     Some(Sample { before, after, activities: activities.into_iter().flatten().collect() })
 }
 
 /// Returns the counters of every shard, or `None` if automatic moves are off or a shard has stopped.
-async fn read_counters(context: &Rc<Context>) -> Option<Vec<Counters>> {
+async fn read_counters(features: &Features) -> Option<Vec<Counters>> {
+    let context = &features.context;
     if !context.shard.with_image(|image| image.packs_topics(image.local_node())) {
         return None;
     }
     let read =
-        |shard| context.on_shard_uncounted(ShardId(shard), |owner| async move { Counters::read(&owner) });
+        |shard| features.on_shard_uncounted(ShardId(shard), |owner| async move { Counters::read(&owner) });
     join_all((0..context.mesh.shards()).map(read)).await.into_iter().map(Result::ok).collect()
 }

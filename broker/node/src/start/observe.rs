@@ -6,6 +6,7 @@ mod open_metrics_tests;
 use std::rc::Rc;
 
 use async_channel::Receiver;
+use broker_features::lifecycle::{self, Observation};
 use broker_ledger::{Budget, Report};
 use broker_link::metrics::{LinkMetrics, LinkSnapshot};
 use broker_messaging::Messaging;
@@ -15,8 +16,6 @@ use broker_metrics::{BudgetSnapshot, MemoryUse, Metrics, Sample, ShardSnapshot, 
 use broker_mqtt_sessions::{Mqtt, MqttSnapshot};
 use broker_rocketmq::{RocketMq, RocketMqSnapshot};
 use broker_server::context::Context;
-use broker_server::queue;
-use broker_server::record_features::timers;
 
 use crate::limits::{STALL_LOG_INTERVAL, STALL_LOG_THRESHOLD};
 
@@ -26,12 +25,7 @@ pub(super) async fn serve_snapshots(
     links: Rc<LinkMetrics>,
     requests: Receiver<SnapshotRequest>,
 ) {
-    let context = Rc::clone(&messaging.context);
-    queue::metrics::spawn(&context);
     amqp_metrics::spawn(&messaging);
-    if context.config.admin_address.is_some() {
-        timers::metrics::spawn(&context);
-    }
     while let Ok(reply) = requests.recv().await {
         // The requester may have timed out.
         let _ = reply.try_send(Box::new(snapshot(&messaging, &links)));
@@ -80,8 +74,8 @@ fn snapshot(messaging: &Messaging, links: &LinkMetrics) -> ShardSnapshot {
         });
         certificate_us.change(certificate_us.get(), expiries.min().unwrap_or(0));
     }
-    let message_ids = &shard.metrics.message_ids;
-    message_ids.change(message_ids.get(), context.deduplication.id_count() as u64);
+    let Observation { queues, queue_bytes, timers, message_ids } = lifecycle::observe(&messaging.features);
+    shard.metrics.message_ids.change(shard.metrics.message_ids.get(), message_ids as u64);
     ShardSnapshot {
         counters: shard.metrics.snapshot(),
         discards: shard.discards.snapshot(),
@@ -93,14 +87,14 @@ fn snapshot(messaging: &Messaging, links: &LinkMetrics) -> ShardSnapshot {
         connections: context.connections.count() as u64,
         mesh_queued: (context.mesh.queued_calls() + context.produce_mesh.queued_calls()) as u64,
         requests: request_budget(context, messaging),
-        memory: memory_usage(messaging),
+        memory: memory_usage(messaging, queue_bytes),
         partitions: shard.partition_count() as u64,
         groups: context.groups.group_count() as u64,
         lags: context.monitor.consumer_lags(),
-        queues: context.queues.series(),
+        queues,
         amqp_queues: messaging.stats.queue_series(),
         features: feature_samples(messaging, links),
-        timers: context.timers.gauges(),
+        timers,
         namespace_storage: context.namespace_storage.totals(),
         partition_scan: context.monitor.partition_scan(),
         cluster: context.monitor.cluster_report(),
@@ -118,12 +112,12 @@ fn request_budget(context: &Context, messaging: &Messaging) -> BudgetSnapshot {
 }
 
 /// Returns the usage of the shard's budgets, after asking the state that counts itself.
-fn memory_usage(messaging: &Messaging) -> Vec<MemoryUse> {
-    let Context { shard, config, groups, queues, transactions, .. } = &*messaging.context;
+fn memory_usage(messaging: &Messaging, queue_bytes: usize) -> Vec<MemoryUse> {
+    let Context { shard, config, groups, transactions, .. } = &*messaging.context;
     let store = shard.store.stats();
     let state = [
         (Budget::Groups, groups.memory().used(), groups.memory().limit()),
-        (Budget::Queues, queues.used_bytes(), config.queue.bytes_max as usize),
+        (Budget::Queues, queue_bytes, config.queue.bytes_max as usize),
         (Budget::Transactions, transactions.used_bytes(), transactions.limit_bytes()),
         (Budget::Producers, store.producer_bytes as usize, store.producer_bytes_max as usize),
         (Budget::Indexes, store.index_bytes as usize, store.index_bytes_max as usize),

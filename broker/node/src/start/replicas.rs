@@ -10,14 +10,13 @@ use broker_controller::ImageUpdate;
 use broker_coordinator::runtimes::GroupRuntimes;
 use broker_coordinator::share::runtimes::ShareRuntimes;
 use broker_coordinator::transaction::runtimes::TransactionRuntimes;
+use broker_features::{Features, lifecycle};
 use broker_metadata::image::{MetadataImage, Topic, TopicChange};
 use broker_metadata::partition::{self as described, Replica};
 use broker_metadata::topic_name::{OFFSETS_TOPIC, SHARE_TOPIC, TRANSACTIONS_TOPIC, has_coordinator};
 use broker_metrics::discards::Reason;
 use broker_replication::ReplicaManager;
 use broker_server::context::Context;
-use broker_server::record_features::{key_index, timers};
-use broker_server::tiering;
 use broker_shard::PartitionId;
 use broker_shard::partition::{Leadership, Partition, Role};
 use broker_shard::shard::{Shard, can_open_on_demand};
@@ -62,7 +61,8 @@ impl<'a> ShardParts<'a> {
 }
 
 /// Opens the replicas of the initial image.
-pub(super) async fn apply_initial_image(context: &Rc<Context>, image: &Arc<MetadataImage>) {
+pub(super) async fn apply_initial_image(features: &Rc<Features>, image: &Arc<MetadataImage>) {
+    let context = &features.context;
     let parts = ShardParts::new(context);
     apply_dynamic_settings(context);
     parts.shard.open_on_demand_with(open_sole_replica);
@@ -79,9 +79,9 @@ pub(super) async fn apply_initial_image(context: &Rc<Context>, image: &Arc<Metad
             continue;
         }
         reconcile_replicas(parts, image, None, topic).await;
-        update_features(context, topic).await;
+        lifecycle::start_for_topic(features, topic).await;
     }
-    key_index::remove_disabled(context, image);
+    lifecycle::clean_up(features, image);
     parts.replica_manager.inspect(|replica_manager| replica_manager.send_election_reports());
     // Start the coordinators last, so that they load their logs when the rest of startup is done.
     for topic in [OFFSETS_TOPIC, TRANSACTIONS_TOPIC, SHARE_TOPIC].iter().filter_map(|name| image.topic(name))
@@ -92,18 +92,19 @@ pub(super) async fn apply_initial_image(context: &Rc<Context>, image: &Arc<Metad
 
 /// Applies images one at a time and in order. Each is acknowledged afterwards, so that a request such as
 /// `CreateTopics` completes only once the topic is usable.
-pub(super) async fn apply_image_updates(context: Rc<Context>, updates: Receiver<ImageUpdate>) {
+pub(super) async fn apply_image_updates(features: Rc<Features>, updates: Receiver<ImageUpdate>) {
+    let context = &features.context;
     while let Ok(update) = updates.recv().await {
         let _lock = context.shard.replicas_lock.acquire(1).await;
         for change in update.changes.iter() {
-            apply(ShardParts::new(&context), &update.image, change).await;
+            apply(ShardParts::new(context), &update.image, change).await;
             if let TopicChange::Created(topic) | TopicChange::Changed { after: topic, .. } = change {
-                update_features(&context, topic).await;
+                lifecycle::start_for_topic(&features, topic).await;
             }
         }
-        tiering::update_pointers(&context, &update.image).await;
+        lifecycle::apply_image(&features, &update.image).await;
         context.shard.set_image(update.image.clone());
-        apply_dynamic_settings(&context);
+        apply_dynamic_settings(context);
         context.replica_manager.as_ref().inspect(|replica_manager| replica_manager.on_new_image());
         if update.changes.iter().any(|change| matches!(change, TopicChange::Removed(_))) {
             context.groups.on_topics_deleted();
@@ -124,20 +125,13 @@ pub(super) async fn apply_image_updates(context: Rc<Context>, updates: Receiver<
 /// Brings a replica that has just moved to this shard up to date with the shard's image. Its role and configuration
 /// are current after the first poll.
 pub(super) async fn update_adopted(
-    context: &Rc<Context>,
+    features: &Rc<Features>,
     image: &MetadataImage,
     topic: &Topic,
     partition: &described::Partition,
 ) {
-    reconcile_replica(ShardParts::new(context), image, None, topic, partition);
-    update_features(context, topic).await;
-}
-
-/// Starts or stops the timers, key indexes and uploads of a topic's open replicas.
-async fn update_features(context: &Rc<Context>, topic: &Topic) {
-    timers::start_for_topic(context, topic).await;
-    key_index::update_for_topic(context, topic).await;
-    tiering::start_for_topic(context, topic).await;
+    reconcile_replica(ShardParts::new(&features.context), image, None, topic, partition);
+    lifecycle::start_for_topic(features, topic).await;
 }
 
 /// Applies the dynamic settings of the log cleaner, the scrubber and logging.

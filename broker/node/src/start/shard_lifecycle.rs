@@ -21,6 +21,7 @@ use broker_coordinator::GroupPolicy;
 use broker_coordinator::runtimes::{self, GroupRuntimes};
 use broker_coordinator::share::runtimes::ShareRuntimes;
 use broker_coordinator::transaction::runtimes::TransactionRuntimes;
+use broker_features::{Features, lifecycle};
 use broker_gateway::Gateway;
 use broker_kafka::handlers::KafkaProtocol;
 use broker_kafka::handlers::brokers::Brokers;
@@ -39,16 +40,14 @@ use broker_rocketmq::{Endpoint, RocketMq};
 use broker_security::auth::crypto_pool::CryptoPool;
 use broker_security::auth::listener_security::ListenerSecurity;
 use broker_server::append::call::ProduceCall;
+use broker_server::append::reserved_headers::IgnoredDelays;
 use broker_server::client_keys::ClientKeyHasher;
 use broker_server::context::{self, Context, MeshCall, ShutdownSignal};
+use broker_server::hooks::Hooks;
 use broker_server::monitor::{self, Monitor};
 use broker_server::net::admission::AcceptRateLimiter;
 use broker_server::net::unread::UnreadResponses;
 use broker_server::net::{listener, revocation, sweep};
-use broker_server::queue::Queues;
-use broker_server::record_features::dedup::Deduplication;
-use broker_server::record_features::key_index::KeyIndexes;
-use broker_server::record_features::timers::Timers;
 use broker_server::rpc::Services;
 use broker_shard::PartitionId;
 use broker_shard::budgets::connection_counts::ConnectionCounts;
@@ -121,32 +120,34 @@ pub(super) async fn run(setup: ShardSetup) {
     let ShardSetup { index, recovered, listen, listening, stop, updates, snapshot_requests, .. } = &setup;
     #[cfg(feature = "simulator")]
     let mut registration = super::simulated::Registration::default();
-    let context = match recover(&setup).await {
-        Ok((context, recovery)) => {
+    let features = match recover(&setup).await {
+        Ok((features, recovery)) => {
             #[cfg(feature = "simulator")]
-            registration.register(&context);
+            registration.register(&features.context);
             let _ = recovered.send((*index, Ok(recovery))).await;
-            context
+            features
         }
         Err(error) => {
             let _ = recovered.send((*index, Err(error))).await;
             return;
         }
     };
-    let applying = replicas::apply_image_updates(context.clone(), updates.clone());
+    let context = Rc::clone(&features.context);
+    let applying = replicas::apply_image_updates(features.clone(), updates.clone());
     reactor::spawn(Priority::Latency, "image", applying).detach();
-    let messaging = Messaging::start(&context);
+    let messaging = Messaging::start(&features);
     let mqtt = Mqtt::start(&messaging);
-    let rocketmq = RocketMq::start(&context);
+    let rocketmq = RocketMq::start(&features);
     if let Some(replica_manager) = &context.replica_manager {
         replica_manager.on_handover(handover_hook(&messaging));
     }
     context::spawn_mesh_servers(&context);
+    lifecycle::start(&features);
     let link_metrics = Rc::default();
     let observing =
         observe::serve_snapshots(messaging.clone(), Rc::clone(&link_metrics), snapshot_requests.clone());
     reactor::spawn(Priority::Latency, "observe", observing).detach();
-    spawn_background_tasks(&context, &setup.disk);
+    spawn_background_tasks(&features, &setup.disk);
     // If any shard fails, the main thread aborts startup. That closes this channel, and this shard exits too.
     if listen.recv().await.is_err() {
         return;
@@ -157,7 +158,7 @@ pub(super) async fn run(setup: ShardSetup) {
     broker_server::discards::start(&context);
     broker_server::replication_admin::register(&context);
     broker_server::shard_admin::register(&context);
-    super::balancer::spawn(&context);
+    super::balancer::spawn(&features);
     super::background_rates::spawn(&context);
     let listeners = match bind_all(&setup) {
         Ok(listeners) => listeners,
@@ -171,7 +172,7 @@ pub(super) async fn run(setup: ShardSetup) {
             .detach();
     }
     let _ = listening.send(Ok(())).await;
-    broker_server::tiering::start(&context);
+    lifecycle::on_listening(&features);
     broker_link::start(&context, link_metrics);
     broker_backup::start(&context);
     moves::start(&context);
@@ -194,7 +195,7 @@ pub(super) async fn run(setup: ShardSetup) {
     }
     // RocketMQ clients can take a minute to move, for which the other protocols do not wait.
     rocketmq.finish_shutdown().await;
-    shut_down(&context, &mqtt, &listeners, &setup.disk).await;
+    shut_down(&features, &mqtt, &listeners, &setup.disk).await;
     audit::flush_period(reactor::yield_if_needed).await;
 }
 
@@ -207,11 +208,11 @@ fn handover_hook(messaging: &Rc<Messaging>) -> HandoverHook {
             return Some(Box::pin(async move { Box::new(paused.await) as Box<dyn Any> }));
         }
         let forwards = broker_messaging::host::moves::prepare_handover(&messaging, id);
-        let queues = messaging.context.queues.prepare_handover(id);
-        if forwards.is_none() && queues.is_none() {
+        let features = lifecycle::prepare_handover(&messaging.features, id);
+        if forwards.is_none() && features.is_none() {
             return None;
         }
-        let both = join(OptionFuture::from(forwards), OptionFuture::from(queues));
+        let both = join(OptionFuture::from(forwards), OptionFuture::from(features));
         Some(Box::pin(async move { Box::new(both.await) as Box<dyn Any> }))
     })
 }
@@ -230,7 +231,8 @@ async fn accept_clients(
     let rate = context.config.network.max_connection_creation_rate;
     let rate_limiter = Rc::new(AcceptRateLimiter::for_shard(rate, context.mesh.shards()));
     let management = Management::new(messaging, setup.console.clone());
-    let kafka = Rc::new(KafkaProtocol::new(context, setup.brokers.clone(), management.kafka_handler()));
+    let kafka =
+        Rc::new(KafkaProtocol::new(&messaging.features, setup.brokers.clone(), management.kafka_handler()));
     let started_gateway = OnceCell::new();
     let gateway = || started_gateway.get_or_init(|| Gateway::start(messaging));
     let accept = |(id, listener): &(ListenerId, Rc<TcpListener>)| {
@@ -269,7 +271,8 @@ async fn accept_clients(
     Some(started_gateway)
 }
 
-fn spawn_background_tasks(context: &Rc<Context>, disk: &Arc<Disk>) {
+fn spawn_background_tasks(features: &Rc<Features>, disk: &Arc<Disk>) {
+    let context = &features.context;
     disk_watchdog::spawn(context, disk);
     let marking = async_marker::create_on_demand(context.shard.clone(), disk.path.clone());
     reactor::spawn(Priority::Latency, "async-marker", marking).detach();
@@ -278,7 +281,7 @@ fn spawn_background_tasks(context: &Rc<Context>, disk: &Arc<Disk>) {
     let idle = idle_ms.map_or(Duration::MAX, Duration::from_millis);
     let sweeping = sweep::run(context.clone(), idle);
     reactor::spawn(Priority::Background, "idle-sweep", sweeping).detach();
-    reactor::spawn(Priority::Background, "retention", run_retention(context.clone())).detach();
+    reactor::spawn(Priority::Background, "retention", run_retention(features.clone())).detach();
     reactor::spawn(Priority::Background, "producer-expiry", producer_expiry::run(context.clone())).detach();
     let reserving = super::offset_reservations::run(context.clone());
     reactor::spawn(Priority::Background, "offset-reservations", reserving).detach();
@@ -345,7 +348,7 @@ fn shard_config(setup: &ShardSetup) -> Arc<BrokerConfig> {
 
 /// Opens the store, which replays the commit log, and opens the partitions that the image assigns to this
 /// shard.
-async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), StartError> {
+async fn recover(setup: &ShardSetup) -> Result<(Rc<Features>, ShardRecovery), StartError> {
     let image = &setup.image;
     let config = &shard_config(setup);
     if setup.index.index() == 0 && image.acls().bytes() > 0 && !image.acls().are_enforced() {
@@ -373,19 +376,16 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), Sta
     let replica_manager = setup.cluster.as_ref().map(|(cluster, _)| {
         ReplicaManager::start(Rc::clone(&shard), config, setup.control.clone(), cluster.clone())
     });
-    let queues = Queues::default();
+    let queue_bytes = Rc::default();
     let context = Rc::new(Context {
         replica_manager,
         share_coordinators: ShareRuntimes::new(
             Rc::clone(&shard),
-            Rc::clone(&queues.used_bytes),
+            Rc::clone(&queue_bytes),
             config.queue.bytes_max as usize,
         ),
-        queues,
-        timers: Timers::default(),
-        deduplication: Deduplication::default(),
-        key_indexes: KeyIndexes::default(),
-        tiering: broker_server::tiering::Tiering::default(),
+        hooks: Hooks::default(),
+        ignored_delays: IgnoredDelays::default(),
         moves: broker_server::moves::Moves::default(),
         services: Services::default(),
         paused_forwards: broker_server::forwards::LocalPauses::default(),
@@ -414,16 +414,18 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), Sta
         stopping: ShutdownSignal::default(),
         monitor: Monitor::default(),
     });
-    replicas::apply_initial_image(&context, image).await;
+    let features = Features::new(&context, queue_bytes);
+    replicas::apply_initial_image(&features, image).await;
     if let (Some(replica_manager), Some((_, inbound))) = (&context.replica_manager, &setup.cluster) {
         replica_manager.accept_peers(inbound.clone());
     }
-    Ok((context, recovery))
+    Ok((features, recovery))
 }
 
 /// Applies retention every `log.retention.check.interval.ms`. It runs more often while the disk is full,
 /// because shortening retention is how an operator frees space.
-async fn run_retention(context: Rc<Context>) {
+async fn run_retention(features: Rc<Features>) {
+    let context = &features.context;
     if !context.config.store.retention {
         return;
     }
@@ -455,7 +457,7 @@ async fn run_retention(context: Rc<Context>) {
             }
             // For a tiered log, these are the local limits.
             if let Some(wanted) = partition.log.retention_start(now, storage::types::Offset::MAX) {
-                context.timers.request_relocation(partition.id, wanted.0);
+                features.timers.request_relocation(partition.id, wanted.0);
             }
             match dropped {
                 Ok(RetentionOutcome { segments, bytes, start, limit: Some(by) })
@@ -505,7 +507,8 @@ async fn wait_for_other_shards(context: &Rc<Context>, deadline: Instant) -> bool
 }
 
 /// Stops accepting connections, finishes in-flight requests, and then completes writeback and a checkpoint.
-async fn shut_down(context: &Rc<Context>, mqtt: &Mqtt, listeners: &Listeners, disk: &Disk) {
+async fn shut_down(features: &Features, mqtt: &Mqtt, listeners: &Listeners, disk: &Disk) {
+    let context = &features.context;
     let connections = &context.connections;
     for (_, listener) in listeners {
         listener.close();
@@ -513,7 +516,7 @@ async fn shut_down(context: &Rc<Context>, mqtt: &Mqtt, listeners: &Listeners, di
     context.stopping.begin();
     connections.stop_reading();
     context.groups.stop_all();
-    context.queues.stop_all();
+    lifecycle::stop(features);
     context.share_coordinators.leaders.stop_all();
     context.transactions.leaders.stop_all();
     let deadline = reactor::now() + Duration::from_secs(limits::SHUTDOWN_GRACE_SECONDS);

@@ -7,6 +7,8 @@ use std::rc::{Rc, Weak};
 
 use broker_bucket::SimulatedStore;
 use broker_controller::ControlPlane;
+use broker_features::Features;
+use broker_server::context::Context;
 use reactor::sync::Notify;
 
 use super::bring_up::{Spawner, Started, bring_up, load_security};
@@ -14,7 +16,6 @@ use super::error::StartError;
 use super::shard_lifecycle::{self, ShardRecovery, ShardSetup};
 use broker_config::BrokerConfig;
 pub use broker_controller::cluster::vote_checker::{reset_votes, take_voter};
-use broker_server::context::Context;
 use broker_shard::shard::Shard;
 
 thread_local! {
@@ -51,6 +52,11 @@ pub fn shards() -> Vec<Rc<Shard>> {
 /// Returns the contexts of the live shards on this thread, so that a test can start its own tasks on them.
 pub fn contexts() -> Vec<Rc<Context>> {
     SHARDS.with_borrow(|shards| shards.iter().filter_map(Weak::upgrade).collect())
+}
+
+/// Returns the features of the live shards on this thread.
+pub fn features() -> Vec<Rc<Features>> {
+    contexts().iter().filter_map(|context| Features::of(context)).collect()
 }
 
 /// Returns each shard of a cluster node, with whether it considers its metadata fresh and whether it

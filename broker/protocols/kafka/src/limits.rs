@@ -5,11 +5,13 @@ use std::time::Duration;
 pub(crate) use broker_consensus::limits::QUORUM_HEARTBEAT_INTERVAL;
 pub(crate) use broker_controller::limits::{METADATA_CHANGE_TIMEOUT, PARTITIONS_PER_CHANGE};
 pub(crate) use broker_coordinator::limits::OFFSETS_PER_YIELD;
+pub(crate) use broker_features::limits::{
+    QUERY_READ_BYTES, QUERY_RESULT_BYTES_MAX, QUEUE_ERROR_DELAY, SHARE_SESSION_PARTITIONS_MAX,
+};
 pub(crate) use broker_metadata::limits::THROTTLE_MAX;
 pub(crate) use broker_server::limits::{
     FETCH_ENTRIES_PER_YIELD, LEADERSHIP_CHECKS_PER_REQUEST, PARK_FAILED_PRODUCE_TIMEOUT,
-    PARK_FAILED_READ_TIMEOUT, PARK_FAILED_THROTTLE, PRODUCE_ERROR_DETAILS_MAX, QUERY_READ_BYTES,
-    QUERY_RESULT_BYTES_MAX, QUEUE_ERROR_DELAY, SHARE_SESSION_PARTITIONS_MAX,
+    PARK_FAILED_READ_TIMEOUT, PARK_FAILED_THROTTLE, PRODUCE_ERROR_DETAILS_MAX,
 };
 pub use broker_shard::limits::FRAME_WITHOUT_RECORDS_BYTES_MAX;
 pub(crate) use broker_shard::limits::{

@@ -6,9 +6,9 @@
 use std::sync::Arc;
 
 use broker_command_line::CommandLine;
+use broker_features::record_features::timers::check_header;
 use broker_ledger::{Budget, Charge};
 use broker_metadata::image::Topic;
-use broker_server::record_features::timers::check_header;
 use reactor::sync::Permit;
 use wire::kafka::batch_builder::BatchBuilder;
 use wire::kafka::compression::Codec;

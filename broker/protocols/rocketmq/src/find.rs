@@ -5,13 +5,13 @@
 use std::ops::Range;
 use std::rc::Rc;
 
+use broker_features::Features;
+use broker_features::limits::{QUERY_RESULT_BYTES_MAX, QUERY_WORK_BYTES_MAX};
+use broker_features::record_features::key_index::{self, Key, Lookup};
+use broker_features::record_features::query;
+use broker_features::record_features::timers::records::{StoredRecord, read_record};
 use broker_filter::Filter;
 use broker_metadata::view::Operation;
-use broker_server::context::Context;
-use broker_server::limits::{QUERY_RESULT_BYTES_MAX, QUERY_WORK_BYTES_MAX};
-use broker_server::record_features::key_index::{self, Key, Lookup};
-use broker_server::record_features::query;
-use broker_server::record_features::timers::records::{StoredRecord, read_record};
 use broker_shard::partition::Partition;
 use wire::kafka::ErrorCode;
 use wire::kafka::hidden::{Mark, is_hidden};
@@ -40,7 +40,7 @@ pub(crate) struct Hints<'a> {
 
 /// Reads single committed records of a queue that this shard leads.
 pub(crate) struct Finder<'a> {
-    context: &'a Context,
+    features: &'a Features,
     pub(crate) partition: Rc<Partition>,
     view_filter: Option<Filter>,
     /// The store for the batches that were read, if further lookups are likely to need them.
@@ -84,9 +84,13 @@ pub(crate) async fn by_locator(
 }
 
 /// Serves a [`Find`].
-pub(crate) async fn serve(context: &Context, remainders: &Rc<Remainders>, find: Find) -> Outcome<Vec<Found>> {
+pub(crate) async fn serve(
+    features: &Features,
+    remainders: &Rc<Remainders>,
+    find: Find,
+) -> Outcome<Vec<Found>> {
     let finding = async {
-        let finder = Finder { remainders: Some(remainders), ..Finder::open(context, find.queue).await? };
+        let finder = Finder { remainders: Some(remainders), ..Finder::open(features, find.queue).await? };
         let mut found = Vec::new();
         match find.by {
             By::Offset(offset) => {
@@ -95,7 +99,7 @@ pub(crate) async fn serve(context: &Context, remainders: &Rc<Remainders>, find: 
                 }
             }
             By::LowOffset { bits, includes_hidden } => {
-                let start = query::lowest_first_offset(context, &finder.partition).await?;
+                let start = query::lowest_first_offset(features, &finder.partition).await?;
                 for offset in offsets_ending_in(bits, start..finder.offsets().end) {
                     if let Some(record) = finder.resolve(offset, includes_hidden).await? {
                         found.push(render(&find, &view_as_sent(&record))?);
@@ -116,9 +120,9 @@ pub(crate) async fn serve(context: &Context, remainders: &Rc<Remainders>, find: 
 }
 
 /// Serves a [`Search`]. The matches are in descending order of offsets.
-pub(crate) async fn search(context: &Context, search: Search) -> Outcome<Vec<Match>> {
+pub(crate) async fn search(features: &Features, search: Search) -> Outcome<Vec<Match>> {
     let searching = async {
-        let finder = Finder::open(context, search.queue).await?;
+        let finder = Finder::open(features, search.queue).await?;
         let key = search.key.as_bytes();
         let key = if search.is_message_id { Key::MessageId(key) } else { Key::Record(key) };
         finder.look_up(key, finder.offsets(), search.times_ms, search.count_max as usize).await
@@ -139,20 +143,20 @@ impl Hints<'_> {
 }
 
 impl<'a> Finder<'a> {
-    pub(crate) async fn open(context: &'a Context, queue: Queue) -> Outcome<Self> {
-        let (partition, view_filter) = query::open(context, queue.id()).await?;
-        Ok(Self { context, partition, view_filter, remainders: None })
+    pub(crate) async fn open(features: &'a Features, queue: Queue) -> Outcome<Self> {
+        let (partition, view_filter) = query::open(&features.context, queue.id()).await?;
+        Ok(Self { features, partition, view_filter, remainders: None })
     }
 
     /// Returns the record that was appended at `offset`, even if consumers do not see it or it was relocated.
     pub(crate) async fn read(&self, offset: i64) -> Outcome<Option<StoredRecord>> {
-        let offset = query::locate(self.context, &self.partition, offset).await?;
+        let offset = query::locate(self.features, &self.partition, offset).await?;
         if !self.offsets().contains(&offset) {
             return Ok(None);
         }
         Ok(match self.remainders {
             Some(remainders) => {
-                remainders.batch_at(self.context, &self.partition, offset).await?.record(offset)
+                remainders.batch_at(&self.features.context, &self.partition, offset).await?.record(offset)
             }
             None => read_record(&self.partition, offset).await?,
         })
@@ -170,7 +174,7 @@ impl<'a> Finder<'a> {
         if batch.as_ref().is_some_and(|batch| batch.is_committed.get()) {
             return Ok(RecordState::Visible);
         }
-        let state = query::state_of(self.context, &self.partition, record).await?;
+        let state = query::state_of(self.features, &self.partition, record).await?;
         if let Some(batch) = batch {
             batch.is_committed.set(state == RecordState::Visible);
         }
@@ -226,7 +230,7 @@ impl<'a> Finder<'a> {
                 bytes_max: QUERY_RESULT_BYTES_MAX,
                 work_bytes_max: QUERY_WORK_BYTES_MAX as u64,
             };
-            let page = key_index::find(self.context, &self.partition, &lookup).await?;
+            let page = key_index::find(self.features, &self.partition, &lookup).await?;
             for record in &page.records {
                 if self.state(record).await? == RecordState::Visible {
                     let (timestamp_ms, bytes) = (record.view().timestamp, record.size() as u32);

@@ -1,5 +1,6 @@
 //! The leader's side of offset lookups.
 
+use broker_features::Features;
 use broker_server::context::Context;
 use broker_shard::partition::{Isolation, LogBoundary, OffsetQuery, Partition};
 use reactor::resource::ClientKey;
@@ -10,7 +11,8 @@ use crate::limits::VISIBLE_SCAN_TIMEOUT;
 use crate::request::Outcome;
 
 /// Returns the readable range of a queue, and the result of the [`Seek`].
-pub(crate) async fn serve(context: &Context, Inspect { queue, seek }: Inspect) -> Outcome<Position> {
+pub(crate) async fn serve(features: &Features, Inspect { queue, seek }: Inspect) -> Outcome<Position> {
+    let context = &features.context;
     let (shard, key) = (&context.shard, ClientKey::current());
     let (partition, _) = shard.partition_or_source(queue.id()).ok_or(ErrorCode::NotLeaderOrFollower)?;
     partition.check_epoch(-1)?;
@@ -28,7 +30,7 @@ pub(crate) async fn serve(context: &Context, Inspect { queue, seek }: Inspect) -
             let (from, deadline) = (from.max(min).min(max), reactor::now() + VISIBLE_SCAN_TIMEOUT);
             let visible = shard.next_visible_offset(queue.id(), from, key, deadline).await;
             let visible = visible.unwrap_or(from).min(max);
-            if let Some(timers) = context.timers.get(partition.id) {
+            if let Some(timers) = features.timers.get(partition.id) {
                 max -= timers.with_state(|state| state.undelivered_count_in(visible..max)) as i64;
             }
             (visible, timestamp_before(context, &partition, from).await)

@@ -4,10 +4,10 @@
 
 use std::rc::Rc;
 
+use broker_features::queue::reader::Reader;
 use broker_filter::Filter;
 use broker_metrics::activity::Traffic;
 use broker_server::context::Context;
-use broker_server::queue::reader::Reader;
 use broker_shard::partition::{Isolation, Partition};
 use reactor::YieldBudget;
 use reactor::resource::ClientKey;

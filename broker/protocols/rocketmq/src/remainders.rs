@@ -7,10 +7,10 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use broker_features::record_features::timers::records::StoredRecord;
 use broker_filter::Filter;
 use broker_ledger::{Budget, Charge, Owner};
 use broker_server::context::Context;
-use broker_server::record_features::timers::records::StoredRecord;
 use broker_shard::partition::{Leadership, Partition};
 use bytes::Bytes;
 use reactor::resource::Reservation;

@@ -10,6 +10,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use broker_features::Features;
 use broker_server::context::Context;
 use broker_server::rpc::{Service, Serving};
 use broker_shard::rpc::ServiceId;
@@ -35,6 +36,7 @@ use crate::{append, find, inspect, reply, transactions};
 /// The RocketMQ front end of one shard.
 pub struct RocketMq {
     pub(crate) context: Rc<Context>,
+    pub(crate) features: Rc<Features>,
     pub(crate) metrics: Rc<Metrics>,
     /// The open listeners. A shutdown removes them.
     pub(crate) listeners: RefCell<Vec<Rc<TcpListener>>>,
@@ -70,7 +72,8 @@ pub(crate) enum Stage {
 
 impl RocketMq {
     /// Creates the front end of a shard. It serves calls from other shards until it is dropped.
-    pub fn start(context: &Rc<Context>) -> Rc<Self> {
+    pub fn start(features: &Rc<Features>) -> Rc<Self> {
+        let context = &features.context;
         let (data_calls, group_calls) = (Calls::new(context), Calls::new(context));
         let metrics = Rc::<Metrics>::default();
         let groups = Groups::new(&group_calls);
@@ -78,6 +81,7 @@ impl RocketMq {
         let redirects = Redirects::new(context);
         let front_end = Rc::new(Self {
             context: Rc::clone(context),
+            features: Rc::clone(features),
             listeners: RefCell::default(),
             is_isolated: Cell::new(false),
             stage: Cell::new(Stage::Serving),
@@ -86,7 +90,7 @@ impl RocketMq {
             sends: Sends::new(context, &data_calls, &group_calls, &groups),
             pulls: Pulls::new(&data_calls, &group_calls, &groups),
             pops: Pops::new(&data_calls),
-            pop_leader: PopLeader::new(context, &group_calls, &reads),
+            pop_leader: PopLeader::new(features, &group_calls, &reads),
             reads,
             admin: Admin::new(&data_calls, &group_calls, &redirects),
             checks: Checks::new(&data_calls, &groups, &metrics),
@@ -148,11 +152,11 @@ serve_calls! { |shard, call|
 
     Pull -> Pulled = shard.after_move(call.queue).await.reads.pull(call).await;
     Wake -> () = { shard.pulls.wake(&call); shard.pops.wake(&call); Ok(()) };
-    Inspect -> Position = inspect::serve(&shard.after_move(call.queue).await.context, call).await;
+    Inspect -> Position = inspect::serve(&shard.after_move(call.queue).await.features, call).await;
 
-    Find -> Vec<Found> = find::serve(&shard.after_move(call.queue).await.context, &shard.reads.remainders, call).await;
-    Search -> Vec<calls::Match> = find::search(&shard.after_move(call.queue).await.context, call).await;
-    Decide -> bool = transactions::decide(&shard.after_move(call.queue).await.context, call).await;
+    Find -> Vec<Found> = find::serve(&shard.after_move(call.queue).await.features, &shard.reads.remainders, call).await;
+    Search -> Vec<calls::Match> = find::search(&shard.after_move(call.queue).await.features, call).await;
+    Decide -> bool = transactions::decide(&shard.after_move(call.queue).await.features, call).await;
     FindProducers -> Vec<Option<calls::Claim>> = Ok(shard.checks.find_producers(call).await);
     Check -> () = { shard.checks.check(call).await; Ok(()) };
     FindRequester -> bool = Ok(!shard.groups.requesters.find(&call.0).is_empty());

@@ -10,10 +10,10 @@ pub(crate) mod recall;
 use std::pin::pin;
 use std::rc::Rc;
 
+use broker_features::Features;
 use broker_ledger::Budget;
 use broker_metadata::view::Operation;
 use broker_server::append::local::{self, LocalAppendError, LocalOptions};
-use broker_server::context::Context;
 use futures_util::future::select;
 use reactor::resource::ClientKey;
 use reactor::{Instant, Priority};
@@ -116,8 +116,8 @@ fn repeat_in_background(calls: &Rc<Calls>, client: &Rc<Client>, decide: Decide) 
 ///
 /// # Errors
 /// Fails with `MESSAGE_ILLEGAL`, or `ILLEGAL_OPERATION` for a timer, if the message has another outcome already.
-pub(crate) async fn decide(context: &Rc<Context>, decide: Decide) -> Outcome<bool> {
-    let finder = Finder::open(context, decide.queue).await?;
+pub(crate) async fn decide(features: &Features, decide: Decide) -> Outcome<bool> {
+    let finder = Finder::open(features, decide.queue).await?;
     // The high watermark of a new leader can be below an acknowledged message.
     if (finder.partition.high_watermark()..finder.partition.bounds().end.0).contains(&decide.offset) {
         return Err(ErrorCode::OffsetNotAvailable.into());
@@ -154,7 +154,7 @@ pub(crate) async fn decide(context: &Rc<Context>, decide: Decide) -> Outcome<boo
         may_ack_unreplicated: false,
         needs_timers: false,
     };
-    match local::append_and_wait(context, &finder.partition, batch, options, || ()).await {
+    match local::append_and_wait(&features.context, &finder.partition, batch, options, || ()).await {
         Ok(_) => Ok(true),
         Err(LocalAppendError::Other(ErrorCode::InvalidRecord)) => {
             Err(Failure::new(code, format!("message {} was already {conflict}", decide.message_id)))

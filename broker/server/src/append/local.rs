@@ -15,9 +15,9 @@ use storage::{Purpose, StageError, Weight};
 use wire::kafka::ErrorCode;
 use wire::kafka::record_batch::single_batch;
 
+use super::reserved_headers::needs_inspection;
 use super::{record_append_metrics, stage, transfer};
 use crate::context::Context;
-use crate::record_features::timers::marking::needs_inspection;
 
 /// How long one attempt may take.
 pub const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
@@ -88,7 +88,7 @@ pub async fn append_and_wait(
 }
 
 /// Returns the options for a batch of `batch_bytes` bytes that the broker has built.
-pub(crate) fn options(batch_bytes: usize, client_key: ClientKey) -> AppendOptions {
+pub fn options(batch_bytes: usize, client_key: ClientKey) -> AppendOptions {
     let weight = if batch_bytes <= LIGHT_BATCH_BYTES_MAX { Weight::Light } else { Weight::Heavy };
     AppendOptions::new(client_key, weight, Acks::All, Purpose::Data)
 }

@@ -29,7 +29,6 @@ use super::{AppendFailure, AppendResult, AppendSuccess, record_produce_metrics};
 use crate::client_keys::scheduling_group_for;
 use crate::context::Context;
 use crate::limits;
-use crate::record_features::timers::marking;
 
 /// The result of staging one batch. `None` if the partition is not on this shard.
 pub(super) type StageResult = Option<(Rc<Partition>, Result<AppendHandle, AppendError>)>;
@@ -124,7 +123,7 @@ pub async fn serve_produce_calls(context: Rc<Context>, calls: Receiver<ProduceCa
                 && context
                     .shard
                     .partition(*id)
-                    .is_some_and(|partition| marking::needs_inspection(&partition, batch))
+                    .is_some_and(|partition| super::reserved_headers::needs_inspection(&partition, batch))
         };
         let is_short = call.weight == Weight::Light
             && call.appends.len() <= limits::INLINE_APPENDS_MAX

@@ -8,10 +8,8 @@ use broker_shard::validate::PreparedBatch;
 use storage::{Purpose, StageError};
 use tracing::warn;
 
+use super::reserved_headers::{DELAYS, competes_with_copies, needs_inspection, report_ignored_delay};
 use crate::context::Context;
-use crate::record_features::timers::marking::{
-    DELAYS, competes_with_copies, inspect_and_append, needs_inspection, report_ignored_delay,
-};
 
 /// Like [`Partition::append`], but acts on the reserved headers of the records.
 pub(crate) async fn stage_batch(
@@ -34,8 +32,8 @@ pub(crate) async fn stage_batch(
     if needs_inspection(partition, batch) {
         // Half messages, commands and their like always wait for the sync.
         let options = AppendOptions { may_ack_early: false, ..options };
-        // Boxed to keep the future of every connection small.
-        let appended = Box::pin(inspect_and_append(context, partition, batch, options)).await;
+        let features = context.hooks.get().ok_or(AppendError::NotLeader)?;
+        let appended = features.inspect_and_append(partition, batch, options).await;
         if let Err(AppendError::InvalidHeader(cause)) = &appended {
             context.shard.metrics.invalid_header_batches.add(1);
             // librdkafka does not show the message of the response to its application.

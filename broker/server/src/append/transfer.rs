@@ -25,11 +25,7 @@ use crate::rpc;
 /// To be appended at most once, the batch must have base sequence 0, and a producer ID and epoch that identify it:
 /// a repetition may have other contents. The call then succeeds once the target has committed a batch with that
 /// producer ID and the same or a later epoch.
-pub(crate) async fn append_once(
-    context: &Rc<Context>,
-    target: PartitionId,
-    batch: Bytes,
-) -> Result<(), ErrorCode> {
+pub async fn append_once(context: &Rc<Context>, target: PartitionId, batch: Bytes) -> Result<(), ErrorCode> {
     let result = rpc::call_leader(context, target, TransferRequest { target: target.into(), batch }).await;
     let result = result.ok_or(ErrorCode::LeaderNotAvailable)?;
     result.map_err(|code| ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError))
@@ -64,7 +60,7 @@ async fn append_unless_repeated(
 }
 
 /// Applies the target's rules for keys, timestamps and compression, as for a client's batch.
-pub(crate) async fn prepare(
+pub async fn prepare(
     context: &Context,
     partition: &Partition,
     batch: Bytes,

@@ -58,7 +58,7 @@ impl LocalReporter {
             self.settings.get_or_insert_with(|| (image.version(), shared_settings(&context.config, &image)));
         Some(NodeReport {
             storage,
-            has_bucket_fault: crate::tiering::has_bucket_fault(context),
+            has_bucket_fault: context.hooks.get().is_some_and(|features| features.has_bucket_fault()),
             has_stalled_link: context.monitor.stalled_links.get() > 0,
             settings: settings.iter().cloned().chain(context.login_fingerprints()).collect(),
             activity: self.activity.clone(),

@@ -19,7 +19,7 @@ use crate::append::transfer;
 use crate::context::Context;
 use crate::limits::RPC_METADATA_TIMEOUT;
 use crate::transactions::{markers, verification};
-use crate::{monitor, operations, queue};
+use crate::{monitor, operations};
 
 /// Serves transactions, queues, transfers, monitoring and administrative operations. Between nodes, it also carries
 /// the requests of the other services.
@@ -77,9 +77,7 @@ impl Service for CoreService {
                 let report = context.monitor.attention.node_report()?;
                 Box::pin(ready(Some(ShardResponse::Backlogs(Box::new(report)))))
             }
-            ShardRequest::Queue(request) => Box::pin(async move {
-                Some(ShardResponse::Queue(Box::new(queue::serve(&context, *request).await)))
-            }),
+            ShardRequest::Queue(request) => context.hooks.get()?.serve_queue_request(request),
             ShardRequest::Transfer(request) => Box::pin(async move {
                 Some(ShardResponse::Transferred(transfer::serve(&context, *request).await.map_err(i16::from)))
             }),

@@ -10,9 +10,9 @@ const EXCEPTIONS: &[&str] = &[
     "coordinator/src/group/memory.rs",
     "coordinator/src/share/runtimes.rs",
     "coordinator/src/transaction/runtimes.rs",
-    "server/src/queue/handle.rs",
-    "server/src/queue/mod.rs",
-    "server/src/tiering/upload.rs",
+    "features/src/queue/handle.rs",
+    "features/src/queue/mod.rs",
+    "features/src/tiering/upload.rs",
     "shard/src/remote.rs",
     // They divide memory that is already charged to a budget.
     "coordinator/src/runtime/transactions.rs",

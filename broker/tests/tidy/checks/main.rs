@@ -246,6 +246,21 @@ fn request_handlers_use_only_authorized_topic_lookup() {
 }
 
 #[test]
+fn every_lifecycle_step_names_all_features() {
+    let text = read("broker/features/src/lifecycle.rs");
+    let code: String = code_lines(&text).collect();
+    let steps: Vec<_> = code.split("fn ").skip(1).collect();
+    assert!(steps.len() > 10, "found suspiciously few steps");
+    for step in steps {
+        let fields = step.split_once("let Features {").and_then(|(_, rest)| rest.split_once('}'));
+        assert!(
+            fields.is_some_and(|(fields, _)| !fields.contains("..")),
+            "destructure `Features` without `..`, so that a new feature cannot be forgotten: fn {step}"
+        );
+    }
+}
+
+#[test]
 fn paths_in_architecture_doc_exist() {
     let text = fs::read_to_string(root().join("ARCHITECTURE.md")).expect("ARCHITECTURE.md");
     let mut named = 0;
@@ -397,6 +412,7 @@ fn client_triggered_logs_are_rate_limited() {
     let is_data_plane = path_matcher(&[
         "broker/protocols/kafka/src/",
         "broker/server/src/",
+        "broker/features/src/",
         "broker/coordinator/src/",
         "broker/shard/src/",
     ]);

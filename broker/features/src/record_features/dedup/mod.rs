@@ -13,6 +13,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use broker_ledger::{Budget, Charge};
+use broker_server::context::Context;
 use broker_shard::PartitionId;
 use broker_shard::batch_codec::RECORDS_PER_YIELD;
 use broker_shard::error_codes::AppendError;
@@ -26,7 +27,7 @@ use wire::kafka::hidden::{Mark, first_offset};
 use wire::kafka::record_batch::Batch;
 use wire::kafka::reserved_headers::{DUPLICATE_ID, MESSAGE_ID};
 
-use crate::context::Context;
+use crate::Features;
 use crate::limits;
 pub(crate) use message_ids::MessageId;
 use message_ids::{MessageIds, TABLES};
@@ -64,7 +65,7 @@ struct Window {
 }
 
 /// The recent message IDs of a partition that is between two shards.
-pub struct ReleasedWindow {
+pub(crate) struct ReleasedWindow {
     ids: MessageIds,
     load_from: Option<i64>,
 }
@@ -79,7 +80,7 @@ pub(crate) struct WindowLock {
 
 impl Deduplication {
     /// Returns the memory of one partition's message IDs, in bytes.
-    pub fn bytes_of(&self, id: PartitionId) -> usize {
+    pub(crate) fn bytes_of(&self, id: PartitionId) -> usize {
         self.windows
             .borrow()
             .get(&id)
@@ -97,8 +98,8 @@ impl Deduplication {
 }
 
 /// Takes the message IDs of a partition that is leaving this shard, and already rejects appends.
-pub async fn release(context: &Context, id: PartitionId) -> Option<ReleasedWindow> {
-    let window = context.deduplication.current(id)?;
+pub(crate) async fn release(features: &Features, id: PartitionId) -> Option<ReleasedWindow> {
+    let window = features.deduplication.current(id)?;
     // The last append may still be adding its IDs.
     let _permit = window.lock.acquire(1).await;
     let is_current = window.is_current();
@@ -111,11 +112,11 @@ pub async fn release(context: &Context, id: PartitionId) -> Option<ReleasedWindo
 }
 
 /// Continues the window of a partition that has arrived on this shard, with the leadership in which it was released.
-pub fn adopt(context: &Rc<Context>, partition: &Rc<Partition>, mut released: ReleasedWindow) {
+pub(crate) fn adopt(features: &Rc<Features>, partition: &Rc<Partition>, mut released: ReleasedWindow) {
     if is_injected(InjectedBug::MoveForgetsMessageIds) {
         released.ids = MessageIds::default();
     }
-    Window::spawn(context, partition, Some(released));
+    Window::spawn(features, partition, Some(released));
 }
 
 /// Waits until the message IDs of a partition are loaded, and locks them. The call is cancel-safe.
@@ -123,10 +124,10 @@ pub fn adopt(context: &Rc<Context>, partition: &Rc<Partition>, mut released: Rel
 /// # Errors
 /// Fails if this shard does not lead the partition, or if its topic no longer deduplicates.
 pub(crate) async fn lock(
-    context: &Rc<Context>,
+    features: &Rc<Features>,
     partition: &Rc<Partition>,
 ) -> Result<WindowLock, AppendError> {
-    let window = Window::start(context, partition);
+    let window = Window::start(features, partition);
     while window.is_current() {
         let permit = window.lock.acquire(1).await;
         if window.load_from.get().is_none() {
@@ -146,11 +147,11 @@ pub(crate) fn id_header(context: &Context, partition: &Partition) -> &'static st
 }
 
 /// Returns the first offset that a new leader needs in order to load the window of a partition that this shard leads.
-pub(crate) fn first_needed_offset(context: &Rc<Context>, partition: &Rc<Partition>) -> i64 {
+pub(crate) fn first_needed_offset(features: &Rc<Features>, partition: &Rc<Partition>) -> i64 {
     if partition.config().dedup_window_ms == 0 {
         return i64::MAX;
     }
-    let window = Window::start(context, partition);
+    let window = Window::start(features, partition);
     let first = window.ids.borrow().first_offset().map(|first| first.max(first_loadable_offset(partition)));
     window.load_from.get().into_iter().chain(first).min().unwrap_or(i64::MAX)
 }
@@ -222,11 +223,15 @@ impl Drop for WindowLock {
 }
 
 impl Window {
-    fn start(context: &Rc<Context>, partition: &Rc<Partition>) -> Rc<Self> {
-        context.deduplication.current(partition.id).unwrap_or_else(|| Self::spawn(context, partition, None))
+    fn start(features: &Rc<Features>, partition: &Rc<Partition>) -> Rc<Self> {
+        features.deduplication.current(partition.id).unwrap_or_else(|| Self::spawn(features, partition, None))
     }
 
-    fn spawn(context: &Rc<Context>, partition: &Rc<Partition>, released: Option<ReleasedWindow>) -> Rc<Self> {
+    fn spawn(
+        features: &Rc<Features>,
+        partition: &Rc<Partition>,
+        released: Option<ReleasedWindow>,
+    ) -> Rc<Self> {
         let is_new = released.is_none();
         let ReleasedWindow { ids, load_from } =
             released.unwrap_or(ReleasedWindow { ids: MessageIds::default(), load_from: Some(0) });
@@ -236,11 +241,12 @@ impl Window {
             is_mirror: partition.is_mirror(),
             ids: RefCell::new(ids),
             memory: RefCell::new(
-                context
+                features
+                    .context
                     .shard
                     .ledger
                     .pool(Budget::MessageIds)
-                    .empty_charge(&context.shard.memory_owner(partition.id)),
+                    .empty_charge(&features.context.shard.memory_owner(partition.id)),
             ),
             load_from: Cell::new(load_from),
             lock: Semaphore::new(1),
@@ -248,8 +254,8 @@ impl Window {
             changed: Notify::new(),
         });
         window.charge_ids();
-        context.deduplication.windows.borrow_mut().insert(partition.id, Rc::clone(&window));
-        let task = Rc::clone(&window).run(Rc::clone(context), is_new);
+        features.deduplication.windows.borrow_mut().insert(partition.id, Rc::clone(&window));
+        let task = Rc::clone(&window).run(Rc::clone(features), is_new);
         reactor::spawn_in_group(SchedulingGroup::SYSTEM, Priority::Latency, "dedup", task).detach();
         window
     }
@@ -263,23 +269,23 @@ impl Window {
     }
 
     /// Loads and expires the IDs for as long as the window is needed.
-    async fn run(self: Rc<Self>, context: Rc<Context>, is_new: bool) {
+    async fn run(self: Rc<Self>, features: Rc<Features>, is_new: bool) {
         if is_new {
-            self.load_from.set(Some(self.first_offset_to_load(&context).await));
+            self.load_from.set(Some(self.first_offset_to_load(&features.context).await));
         }
-        while self.is_current() && !context.stopping.has_begun() {
+        while self.is_current() && !features.context.stopping.has_begun() {
             if let Some(offset) = self.load_from.get() {
-                self.load(&context, offset).await;
+                self.load(&features, offset).await;
             } else {
                 let _ = reactor::timeout(SWEEP_INTERVAL, self.changed.notified()).await;
-                self.sweep(&context).await;
+                self.sweep(&features).await;
             }
         }
         self.ids.take();
         self.charge_ids();
         self.load_from.set(Some(0));
         self.changed.notify_all();
-        let mut windows = context.deduplication.windows.borrow_mut();
+        let mut windows = features.deduplication.windows.borrow_mut();
         if windows.get(&self.partition.id).is_some_and(|current| Rc::ptr_eq(current, &self)) {
             windows.remove(&self.partition.id);
         }
@@ -307,7 +313,8 @@ impl Window {
 
     /// Loads the IDs from `offset` to the current log end, once that is committed. No record with an ID is appended
     /// meanwhile.
-    async fn load(&self, context: &Context, mut offset: i64) {
+    async fn load(&self, features: &Features, mut offset: i64) {
+        let context = &features.context;
         let (end, id_header) = (self.partition.bounds().end.0, id_header(context, &self.partition));
         let mut budget = YieldBudget::every(RECORDS_PER_YIELD);
         loop {
@@ -330,7 +337,7 @@ impl Window {
             }
             self.charge_ids();
             if !context.shard.ledger.pool(Budget::MessageIds).has_room() {
-                self.sweep(context).await;
+                self.sweep(features).await;
             }
         }
     }
@@ -365,11 +372,12 @@ impl Window {
     }
 
     /// Frees the memory of expired IDs. If the shard has too many, the largest windows are shortened.
-    async fn sweep(&self, context: &Context) {
+    async fn sweep(&self, features: &Features) {
+        let context = &features.context;
         self.expire();
         self.charge_ids();
         let is_among_largest = || {
-            let (windows, bytes) = (context.deduplication.windows.borrow(), self.memory.borrow().bytes());
+            let (windows, bytes) = (features.deduplication.windows.borrow(), self.memory.borrow().bytes());
             windows.values().all(|other| other.memory.borrow().bytes() <= 2 * bytes)
         };
         let is_over_limit = !context.shard.ledger.pool(Budget::MessageIds).has_room() && is_among_largest();

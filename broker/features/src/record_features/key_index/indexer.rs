@@ -7,6 +7,7 @@ use std::io;
 use std::time::Duration;
 
 use broker_ledger::Budget;
+use broker_server::context::Context;
 use broker_shard::batch_codec::RECORDS_PER_YIELD;
 use reactor::YieldBudget;
 use tracing::{debug, warn};
@@ -15,7 +16,7 @@ use wire::kafka::record_batch::Batch;
 use super::contents::{Buffer, Contents};
 use super::run::Run;
 use super::{FILES, Key, KeyIndex};
-use crate::context::Context;
+use crate::Features;
 use crate::limits;
 use crate::record_features::log_cache::{self, ReplayPosition};
 
@@ -43,8 +44,8 @@ enum Next {
 
 impl KeyIndex {
     /// Restores the last snapshot, if there is one.
-    pub(super) async fn load(&self, context: &Context) {
-        let (log, _permit) = (&self.partition.log, context.key_indexes.indexing.acquire(1).await);
+    pub(super) async fn load(&self, features: &Features) {
+        let (log, _permit) = (&self.partition.log, features.key_indexes.indexing.acquire(1).await);
         let restore = async {
             let mut contents: Contents = FILES.read_snapshot(&log.dir()).await?.unwrap_or_default();
             contents.drop_runs_below(log.start_offset().0);
@@ -58,12 +59,13 @@ impl KeyIndex {
     }
 
     /// Follows the log for as long as the index is enabled.
-    pub(super) async fn follow_log(&self, context: &Context) {
+    pub(super) async fn follow_log(&self, features: &Features) {
+        let context = &features.context;
         let mut maintained = None;
         while self.is_enabled() {
             self.rebuild_if_needed(context);
             self.update_usage(context);
-            let next = self.step(context).await;
+            let next = self.step(features).await;
             self.update_usage(context);
             self.progress.notify_all();
             let state = {
@@ -111,7 +113,7 @@ impl KeyIndex {
     }
 
     /// Does a bounded amount of work.
-    async fn step(&self, context: &Context) -> Next {
+    async fn step(&self, features: &Features) -> Next {
         let log = &self.partition.log;
         {
             let buffer = &mut self.contents.borrow_mut().buffer;
@@ -119,11 +121,11 @@ impl KeyIndex {
                 *buffer = Buffer::default();
             }
         }
-        let is_full = self.contents.borrow().buffer.len() >= buffered_keys_max(context);
+        let is_full = self.contents.borrow().buffer.len() >= buffered_keys_max(features);
         if !is_full && self.contents.borrow().position.offset >= log.high_watermark().0 {
             return Next::WaitForRecords;
         }
-        let _permit = context.key_indexes.indexing.acquire(1).await;
+        let _permit = features.key_indexes.indexing.acquire(1).await;
         if is_full && !self.spill().await {
             return Next::Retry;
         }
@@ -211,9 +213,9 @@ impl KeyIndex {
 
 /// Returns the number of entries at which a buffer is written. When the shard buffers too many, that is a replica's
 /// equal share of the limit.
-fn buffered_keys_max(context: &Context) -> usize {
-    let (shard, run_keys) = (&context.key_indexes, limits::KEYS_PER_RUN.count());
-    let pool = context.shard.ledger.pool(Budget::KeyIndex);
+fn buffered_keys_max(features: &Features) -> usize {
+    let (shard, run_keys) = (&features.key_indexes, limits::KEYS_PER_RUN.count());
+    let pool = features.context.shard.ledger.pool(Budget::KeyIndex);
     if pool.has_room() {
         return run_keys;
     }

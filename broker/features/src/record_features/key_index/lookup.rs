@@ -17,7 +17,7 @@ use wire::kafka::record_view::RecordView;
 use super::contents::Candidates;
 use super::key::Key;
 use super::reverse_reader::ReverseReader;
-use crate::context::Context;
+use crate::Features;
 use crate::record_features::timers::records::StoredRecord;
 
 /// The work that a search of one file of the index counts as.
@@ -53,11 +53,15 @@ pub struct Found {
 ///
 /// # Errors
 /// Fails like a fetch if the log cannot be read.
-pub async fn find(context: &Context, partition: &Partition, lookup: &Lookup<'_>) -> Result<Found, ErrorCode> {
+pub async fn find(
+    features: &Features,
+    partition: &Partition,
+    lookup: &Lookup<'_>,
+) -> Result<Found, ErrorCode> {
     let end = lookup.offsets.end.min(partition.high_watermark());
     let mut search =
         Search { partition, lookup, end, found: Found::default(), bytes: 0, work_bytes: 0, is_full: false };
-    let (mut index, mut reader) = (context.key_indexes.of(partition), ReverseReader::new(partition));
+    let (mut index, mut reader) = (features.key_indexes.of(partition), ReverseReader::new(partition));
     while !search.remaining().is_empty() {
         if search.should_stop() {
             search.found.continue_before = Some(search.end);
@@ -80,7 +84,7 @@ pub async fn find(context: &Context, partition: &Partition, lookup: &Lookup<'_>)
             search.verify(&candidates).await
         } else {
             let scanned = search.scan(&mut reader, start.max(indexed_end)..end).await;
-            context.shard.metrics.key_scanned_records.add((end - search.end) as u64);
+            features.context.shard.metrics.key_scanned_records.add((end - search.end) as u64);
             scanned
         };
         match step {

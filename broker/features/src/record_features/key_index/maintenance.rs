@@ -16,7 +16,7 @@ use reactor::sync::Permit;
 use super::contents::Contents;
 use super::run::{MergeError, Run};
 use super::{FILES, KeyIndex};
-use crate::context::Context;
+use crate::Features;
 use crate::limits;
 
 /// The shortest time between two snapshots.
@@ -48,7 +48,7 @@ impl Summary {
 /// The state that only the maintenance task uses.
 struct Maintenance<'a> {
     index: &'a KeyIndex,
-    context: &'a Context,
+    features: &'a Features,
     /// The last snapshot, or `None` if it is unusable.
     stored: Option<Summary>,
     stored_offset: i64,
@@ -62,7 +62,7 @@ impl KeyIndex {
     /// or, with `is_adopted`, have come from another shard. No snapshot is known to match those.
     pub(super) fn maintain(
         self: Rc<Self>,
-        context: Rc<Context>,
+        features: Rc<Features>,
         is_adopted: bool,
     ) -> impl Future<Output = ()> {
         let position = self.contents.borrow().position;
@@ -72,7 +72,7 @@ impl KeyIndex {
             let now = reactor::now();
             let mut maintenance = Maintenance {
                 index: &self,
-                context: &context,
+                features: &features,
                 stored,
                 stored_offset: position.offset,
                 next_merge: now,
@@ -101,7 +101,7 @@ impl Maintenance<'_> {
         {
             self.merge().await;
         }
-        index.update_usage(self.context);
+        index.update_usage(&self.features.context);
         if self.snapshot_due() <= reactor::now()
             && let Some(_permit) = self.permit().await
         {
@@ -117,7 +117,7 @@ impl Maintenance<'_> {
                 self.index.needs_maintenance.notified().await;
             }
         };
-        match select(pin!(stopped), pin!(self.context.key_indexes.maintaining.acquire(1))).await {
+        match select(pin!(stopped), pin!(self.features.key_indexes.maintaining.acquire(1))).await {
             Either::Left(_) => None,
             Either::Right((permit, _)) => Some(permit),
         }

@@ -28,6 +28,7 @@ use std::sync::Arc;
 use broker_ledger::{Budget, Charge};
 use broker_metadata::image::{MetadataImage, Topic};
 use broker_metadata::topic_name::is_internal;
+use broker_server::context::Context;
 use broker_shard::PartitionId;
 use broker_shard::partition::{Partition, Role};
 use futures_util::future::{Either, select};
@@ -35,7 +36,7 @@ use reactor::sync::{Notify, Semaphore, Sender, oneshot};
 use reactor::{Priority, SchedulingGroup};
 use storage::Watch;
 
-use crate::context::Context;
+use crate::Features;
 use crate::limits;
 use crate::record_features::log_cache::{self, CacheFiles};
 use contents::{Candidates, Contents};
@@ -78,7 +79,7 @@ pub struct KeyIndex {
 }
 
 /// The key index of a replica that is between two shards.
-pub struct ReleasedIndex(Contents);
+pub(crate) struct ReleasedIndex(Contents);
 
 #[derive(Clone, Copy, Default)]
 struct Usage {
@@ -106,17 +107,17 @@ impl KeyIndexes {
 }
 
 /// Starts or stops the indexes of this shard's replicas of a topic. Call this whenever the topic changes.
-pub async fn update_for_topic(context: &Rc<Context>, topic: &Topic) {
-    if !topic.config.index_keys && context.key_indexes.replicas.borrow().is_empty() {
+pub(crate) async fn update_for_topic(features: &Rc<Features>, topic: &Topic) {
+    if !topic.config.index_keys && features.key_indexes.replicas.borrow().is_empty() {
         return;
     }
     for partition in &topic.partitions {
         if let Some(partition) =
-            context.shard.partition_if_open(PartitionId { topic: topic.id, index: partition.index })
+            features.context.shard.partition_if_open(PartitionId { topic: topic.id, index: partition.index })
         {
-            match context.key_indexes.of(&partition) {
+            match features.key_indexes.of(&partition) {
                 Some(index) => index.watch.mark(0),
-                None if topic.config.index_keys => KeyIndex::start(context, partition, None),
+                None if topic.config.index_keys => KeyIndex::start(features, partition, None),
                 None => {}
             }
         }
@@ -125,19 +126,20 @@ pub async fn update_for_topic(context: &Rc<Context>, topic: &Topic) {
 }
 
 /// Starts a task that removes the indexes of topics whose `index.keys` was turned off while this node was down.
-pub fn remove_disabled(context: &Rc<Context>, image: &Arc<MetadataImage>) {
-    let (context, image) = (Rc::clone(context), Arc::clone(image));
+pub(crate) fn remove_disabled(features: &Rc<Features>, image: &Arc<MetadataImage>) {
+    let (features, image) = (Rc::clone(features), Arc::clone(image));
     let task = async move {
+        let context = &features.context;
         for topic in image.topics().filter(|topic| !topic.config.index_keys && !is_internal(&topic.name)) {
             for partition in &topic.partitions {
                 let replica =
                     context.shard.partition_if_open(PartitionId { topic: topic.id, index: partition.index });
                 if let Some(replica) = replica.filter(|replica| replica.log.end_offset().0 > 0)
                     && reactor::fs::exists(&FILES.snapshot_path(&replica.log.dir())).await.unwrap_or(false)
-                    && context.key_indexes.of(&replica).is_none()
+                    && features.key_indexes.of(&replica).is_none()
                     && replica.leadership().role != Role::Removed
                 {
-                    KeyIndex::start(&context, replica, None);
+                    KeyIndex::start(&features, replica, None);
                 }
                 reactor::yield_if_needed().await;
             }
@@ -147,19 +149,19 @@ pub fn remove_disabled(context: &Rc<Context>, image: &Arc<MetadataImage>) {
 }
 
 /// Ends the index of a replica that is leaving this shard, if it has one. Returns once that no longer uses its files.
-pub async fn release(context: &Context, partition: &Partition) -> Option<ReleasedIndex> {
-    let (index, (successor, released)) = (context.key_indexes.of(partition)?, oneshot());
+pub(crate) async fn release(features: &Features, partition: &Partition) -> Option<ReleasedIndex> {
+    let (index, (successor, released)) = (features.key_indexes.of(partition)?, oneshot());
     index.successor.replace(Some(successor));
     index.watch.mark(0);
-    match select(released, pin!(context.stopping.wait())).await {
+    match select(released, pin!(features.context.stopping.wait())).await {
         Either::Left((released, _)) => released.ok(),
         Either::Right(_) => None,
     }
 }
 
 /// Continues the index of a replica that has arrived on this shard.
-pub fn adopt(context: &Rc<Context>, partition: &Rc<Partition>, released: ReleasedIndex) {
-    KeyIndex::start(context, Rc::clone(partition), Some(released.0));
+pub(crate) fn adopt(features: &Rc<Features>, partition: &Rc<Partition>, released: ReleasedIndex) {
+    KeyIndex::start(features, Rc::clone(partition), Some(released.0));
 }
 
 /// Spawns a background task that ends when the shutdown begins, at the latest.
@@ -176,7 +178,8 @@ fn spawn(
 
 impl KeyIndex {
     /// Starts the tasks. Without `contents`, they load the snapshot first.
-    fn start(context: &Rc<Context>, partition: Rc<Partition>, contents: Option<Contents>) {
+    fn start(features: &Rc<Features>, partition: Rc<Partition>, contents: Option<Contents>) {
+        let context = &features.context;
         // A second index would change the files that the first one has passed on.
         if partition.is_leaving() {
             return;
@@ -196,27 +199,27 @@ impl KeyIndex {
             successor: RefCell::new(None),
         });
         index.partition.watch(&index.watch, 0);
-        context.key_indexes.replicas.borrow_mut().insert(index.partition.id, Rc::clone(&index));
-        spawn(context, "key-index", index.run(Rc::clone(context), is_adopted)).detach();
+        features.key_indexes.replicas.borrow_mut().insert(index.partition.id, Rc::clone(&index));
+        spawn(context, "key-index", index.run(Rc::clone(features), is_adopted)).detach();
     }
 
     /// Keeps the index for as long as it is enabled, and then removes it.
-    async fn run(self: Rc<Self>, context: Rc<Context>, mut is_adopted: bool) {
+    async fn run(self: Rc<Self>, features: Rc<Features>, mut is_adopted: bool) {
         let mut released = None;
         loop {
             if self.is_enabled() {
                 if !is_adopted {
-                    self.load(&context).await;
+                    self.load(&features).await;
                 }
                 self.is_running.set(true);
-                let maintenance = Rc::clone(&self).maintain(Rc::clone(&context), is_adopted);
-                let maintenance = spawn(&context, "key-index-merge", maintenance);
-                self.follow_log(&context).await;
+                let maintenance = Rc::clone(&self).maintain(Rc::clone(&features), is_adopted);
+                let maintenance = spawn(&features.context, "key-index-merge", maintenance);
+                self.follow_log(&features).await;
                 self.is_running.set(false);
                 self.needs_maintenance.notify_one();
                 maintenance.await;
                 released = Some(self.contents.take()).filter(|_| self.fault.borrow().is_none());
-                self.set_usage(&context, Usage::default());
+                self.set_usage(&features.context, Usage::default());
             }
             is_adopted = false;
             // The files of a removed replica go with its directory. The snapshot is removed last, because
@@ -224,7 +227,7 @@ impl KeyIndex {
             let (dir, log) = (self.partition.log.dir(), &self.partition.log);
             if !log.is_gone() && !self.partition.config().index_keys {
                 released = None;
-                let _permit = context.key_indexes.maintaining.acquire(1).await;
+                let _permit = features.key_indexes.maintaining.acquire(1).await;
                 if FILES.remove_unused_runs(&dir, |_| false).await.is_ok() {
                     let _ = FILES.remove_snapshot(&dir).await;
                 }
@@ -233,8 +236,8 @@ impl KeyIndex {
                 break;
             }
         }
-        if context.key_indexes.of(&self.partition).is_some() {
-            context.key_indexes.replicas.borrow_mut().remove(&self.partition.id);
+        if features.key_indexes.of(&self.partition).is_some() {
+            features.key_indexes.replicas.borrow_mut().remove(&self.partition.id);
         }
         if let Some((successor, contents)) = self.successor.take().zip(released) {
             let _ = successor.send(ReleasedIndex(contents));

@@ -10,6 +10,7 @@ use std::ops::{Range, RangeInclusive};
 use std::rc::Rc;
 
 use broker_filter::Filter;
+use broker_server::context::Context;
 use broker_shard::PartitionId;
 use broker_shard::batch_codec::RECORDS_PER_YIELD;
 use broker_shard::partition::Partition;
@@ -22,7 +23,7 @@ use wire::kafka::record_batch::BatchHeader;
 use wire::kafka::record_view::RecordView;
 use wire::kafka::{ErrorCode, Str};
 
-use crate::context::Context;
+use crate::Features;
 use crate::limits::{QUERY_READ_BYTES, QUERY_RESULT_BYTES_MAX, QUERY_WORK_BYTES_MAX};
 use crate::queue;
 use crate::record_features::key_index::{self, Key, Lookup};
@@ -80,11 +81,11 @@ pub async fn open(context: &Context, id: PartitionId) -> Result<(Rc<Partition>, 
 /// # Errors
 /// Fails like a fetch.
 pub async fn state_of(
-    context: &Context,
+    features: &Features,
     partition: &Partition,
     record: &StoredRecord,
 ) -> Result<RecordState, ErrorCode> {
-    StateReader::new(context, partition).state(record).await
+    StateReader::new(features, partition).state(record).await
 }
 
 /// Returns the offset at which the record with `first_offset` can be read. It is higher if the record was relocated and
@@ -94,16 +95,16 @@ pub async fn state_of(
 ///
 /// # Errors
 /// Fails like a fetch.
-pub async fn locate(context: &Context, partition: &Partition, first_offset: i64) -> Result<i64, ErrorCode> {
-    StateReader::new(context, partition).locate(first_offset).await
+pub async fn locate(features: &Features, partition: &Partition, first_offset: i64) -> Result<i64, ErrorCode> {
+    StateReader::new(features, partition).locate(first_offset).await
 }
 
 /// Returns the lowest offset for which [`locate`] finds a record. It may wait and fail like that function.
 ///
 /// # Errors
 /// Fails like a fetch.
-pub async fn lowest_first_offset(context: &Context, partition: &Partition) -> Result<i64, ErrorCode> {
-    StateReader::new(context, partition).lowest_first_offset().await
+pub async fn lowest_first_offset(features: &Features, partition: &Partition) -> Result<i64, ErrorCode> {
+    StateReader::new(features, partition).lowest_first_offset().await
 }
 
 /// Searches `offsets` of a partition, which may belong to a view. A query with a key, a message ID or an origin offset
@@ -114,20 +115,20 @@ pub async fn lowest_first_offset(context: &Context, partition: &Partition) -> Re
 /// # Errors
 /// Fails like a fetch.
 pub async fn search(
-    context: &Context,
+    features: &Features,
     id: PartitionId,
     query: &Query,
     offsets: Range<i64>,
 ) -> Result<QueriedPartition, ErrorCode> {
-    let (partition, view_filter) = open(context, id).await?;
+    let (partition, view_filter) = open(&features.context, id).await?;
     let (log_start_offset, high_watermark) = (partition.log_start_offset(), partition.high_watermark());
     let offsets = offsets.start.max(log_start_offset)..offsets.end.min(high_watermark);
-    let mut states = StateReader::new(context, &partition);
+    let mut states = StateReader::new(features, &partition);
     let search = Search { partition: &partition, query, view_filter };
     let is_listing = matches!(query.scope, QueryScope::Timers | QueryScope::Undecided);
     let page = match query.keys().next() {
         _ if offsets.is_empty() => Page { records: Vec::new(), remaining: offsets },
-        Some(key) => search.look_up(context, key, offsets).await?,
+        Some(key) => search.look_up(features, key, offsets).await?,
         None if is_listing => search.list_unresolved(&states, offsets).await?,
         None => search.scan(offsets).await?,
     };
@@ -165,14 +166,14 @@ pub async fn search(
 /// # Errors
 /// Fails like a fetch, except that the response reports an offset that is out of range.
 pub async fn describe(
-    context: &Rc<Context>,
+    features: &Rc<Features>,
     id: PartitionId,
     offset: i64,
     views: Vec<(Str, Filter)>,
 ) -> Result<DescribeRecordResponse, ErrorCode> {
-    let partition = context.shard.partition(id).ok_or(ErrorCode::NotLeaderOrFollower)?;
+    let partition = features.context.shard.partition(id).ok_or(ErrorCode::NotLeaderOrFollower)?;
     check_leader(&partition)?;
-    let offset = locate(context, &partition, offset).await?;
+    let offset = locate(features, &partition, offset).await?;
     let (start, end) = (partition.log_start_offset(), partition.high_watermark());
     let mut response = DescribeRecordResponse::default();
     if !(start..end).contains(&offset) {
@@ -183,14 +184,14 @@ pub async fn describe(
         return Ok(response);
     }
     let Some(stored) = read_record(&partition, offset).await? else { return Ok(response) };
-    response.record = Some(StateReader::new(context, &partition).describe(&stored).await?);
+    response.record = Some(StateReader::new(features, &partition).describe(&stored).await?);
     let record = stored.view();
     if is_visible(&stored.header, &record) {
         for (name, filter) in views {
             response.views.push(DescribedView { name, matches: filter.matches(&record) });
             reactor::yield_if_needed().await;
         }
-        response.share_groups = queue::record_state::describe(context, id, &record).await?;
+        response.share_groups = queue::record_state::describe(features, id, &record).await?;
     }
     Ok(response)
 }
@@ -228,7 +229,12 @@ impl Search<'_> {
     }
 
     /// Finds the last records with `key`, through the key index if the topic has one.
-    async fn look_up(&self, context: &Context, key: Key<'_>, offsets: Range<i64>) -> Result<Page, ErrorCode> {
+    async fn look_up(
+        &self,
+        features: &Features,
+        key: Key<'_>,
+        offsets: Range<i64>,
+    ) -> Result<Page, ErrorCode> {
         let lookup = Lookup {
             key,
             offsets: offsets.clone(),
@@ -237,7 +243,7 @@ impl Search<'_> {
             bytes_max: QUERY_RESULT_BYTES_MAX,
             work_bytes_max: QUERY_WORK_BYTES_MAX as u64,
         };
-        let found = key_index::find(context, self.partition, &lookup).await?;
+        let found = key_index::find(features, self.partition, &lookup).await?;
         let remaining = offsets.start..found.continue_before.unwrap_or(offsets.start);
         Ok(Page { records: found.records, remaining })
     }

@@ -11,7 +11,7 @@ use wire::kafka::ErrorCode;
 use wire::kafka::hidden::{Decision, Mark, origin_offset};
 use wire::kafka::query_records::{QueriedHeader, QueriedRecord, QueryScope, RecordState, TimerSummary};
 
-use crate::context::Context;
+use crate::Features;
 use crate::record_features::timers::records::StoredRecord;
 use crate::record_features::timers::{ReplicaTimers, Status, TimerState};
 
@@ -26,8 +26,8 @@ pub(super) struct StateReader<'a> {
 }
 
 impl<'a> StateReader<'a> {
-    pub(super) fn new(context: &Context, partition: &'a Partition) -> Self {
-        let (timers, high_watermark) = (context.timers.get(partition.id), partition.high_watermark());
+    pub(super) fn new(features: &Features, partition: &'a Partition) -> Self {
+        let (timers, high_watermark) = (features.timers.get(partition.id), partition.high_watermark());
         Self { partition, timers, high_watermark, last_batch: None }
     }
 

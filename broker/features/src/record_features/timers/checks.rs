@@ -18,6 +18,8 @@ use broker_config::topic_config::TopicConfig;
 use broker_controller::command::Mode;
 use broker_controller::commands::ensure_topic::EnsureTopic;
 use broker_metadata::topic_name::HALF_CHECKS_TOPIC;
+use broker_server::append::transfer;
+use broker_server::context::Context;
 use broker_shard::PartitionId;
 use broker_shard::batch_codec::RECORDS_PER_YIELD;
 use broker_shard::partition::{Leadership, Role};
@@ -34,8 +36,7 @@ use super::check_batch::CheckBatch;
 use super::check_schedule::{CheckSchedule, Cohort, round_at_or_after, slack_ms};
 use super::parking::Producer;
 use super::records::{StoredRecord, read_record, read_records};
-use crate::append::transfer;
-use crate::context::Context;
+use crate::Features;
 use crate::limits::{CHECK_BATCHES_PER_SHARD_MAX, CHECKS_PER_BATCH_MAX};
 
 /// The size after which no further half messages are read for a batch of check-backs.
@@ -85,7 +86,7 @@ pub(super) struct History {
 /// The check-backs of one partition, for as long as one leadership lasts and any half message is open.
 struct Checks<'a> {
     timers: &'a ReplicaTimers,
-    context: &'a Rc<Context>,
+    features: &'a Features,
     leadership: Leadership,
     /// The origin of the times in `schedule`.
     started: Instant,
@@ -96,7 +97,8 @@ struct Checks<'a> {
 
 impl ReplicaTimers {
     /// Checks undecided half messages whenever this replica is the leader.
-    pub(super) async fn check_back(&self, context: &Rc<Context>) {
+    pub(super) async fn check_back(&self, features: &Rc<Features>) {
+        let context = &features.context;
         // A new partition starts before its shard adopts the image that shows whether an exchange owns the topic.
         while !context.shard.image().has_topic_id(&self.partition.id.topic) {
             context.shard.wait_for_image(context.shard.image_version() + 1).await;
@@ -110,7 +112,7 @@ impl ReplicaTimers {
                     _ => (reactor::now(), CheckSchedule::default()),
                 };
                 let checks =
-                    Checks { timers: self, context, leadership, started, schedule, last_producer: None };
+                    Checks { timers: self, features, leadership, started, schedule, last_producer: None };
                 // Boxed to keep the task small for partitions without half messages.
                 Box::pin(checks.run()).await;
             } else if !has_target
@@ -118,7 +120,7 @@ impl ReplicaTimers {
                 && self.expects_half_messages(context)
             {
                 // A consumer that subscribes to a missing topic may take minutes to notice its creation.
-                has_target = Box::pin(self.ensure_target(context)).await.is_ok();
+                has_target = Box::pin(self.ensure_target(features)).await.is_ok();
                 if !has_target {
                     reactor::sleep(RETRY_DELAY).await;
                 }
@@ -139,9 +141,9 @@ impl ReplicaTimers {
     }
 
     /// Returns the target of this partition's check-backs, and creates its topic if that is missing.
-    async fn ensure_target(&self, context: &Context) -> Result<Target, CheckError> {
+    async fn ensure_target(&self, features: &Features) -> Result<Target, CheckError> {
         let find = || {
-            let image = context.shard.image();
+            let image = features.context.shard.image();
             let topic = image.topic(HALF_CHECKS_TOPIC)?;
             let index = self.partition.id.index % topic.partitions.len() as i32;
             let message_bytes_max = topic.config.max_message_bytes as usize;
@@ -151,12 +153,12 @@ impl ReplicaTimers {
             return Ok(target);
         }
         // The permit keeps all the partitions of a new topic from asking the controller.
-        let _permit = context.timers.check_permits.0.acquire(1).await;
+        let _permit = features.timers.check_permits.0.acquire(1).await;
         if let Some(target) = find() {
             return Ok(target);
         }
         let command = EnsureTopic(Str::from_static(HALF_CHECKS_TOPIC));
-        let outcomes = context.control.propose(vec![command], Mode::Apply).await;
+        let outcomes = features.context.control.propose(vec![command], Mode::Apply).await;
         let error = outcomes.map_or_else(Some, |outcomes| outcomes.into_iter().find_map(Result::err));
         let cause =
             || error.map_or_else(|| "this node's metadata is stale".to_owned(), |error| error.to_string());
@@ -180,7 +182,7 @@ impl Checks<'_> {
                 }
                 Err(cause) => {
                     let is_lasting = failing_since.get_or_insert_with(reactor::now).elapsed() >= WARN_AFTER;
-                    if is_lasting && !is_logged && self.context.shard.log_limiter.allows() {
+                    if is_lasting && !is_logged && self.features.context.shard.log_limiter.allows() {
                         let partition = self.timers.partition.log.name();
                         warn!(%partition, %cause, "cannot check undecided half messages; retrying");
                         is_logged = true;
@@ -235,9 +237,9 @@ impl Checks<'_> {
     /// Writes one batch of check-backs for the first half messages of the first `cohort`, or else for unseen ones. Stops
     /// at an unseen one that is younger than `half.check.after.ms`, and then returns the time until it is old enough.
     async fn write_checks(&mut self, cohort: Option<Cohort>) -> Result<i64, CheckError> {
-        let (context, partition) = (self.context, &self.timers.partition);
-        let target = self.timers.ensure_target(context).await?;
-        let _permit = context.timers.check_permits.0.acquire(1).await;
+        let (context, partition) = (&self.features.context, &self.timers.partition);
+        let target = self.timers.ensure_target(self.features).await?;
+        let _permit = self.features.timers.check_permits.0.acquire(1).await;
         let topic = context.shard.image().topic_by_id(&partition.id.topic).map(|topic| topic.name.clone());
         let Some(topic) = topic.filter(|_| self.is_current()) else { return Ok(PAUSE_MS_MIN) };
         let wanted = self.next_batch(cohort);
@@ -308,7 +310,10 @@ impl Checks<'_> {
         if wanted.is_empty() {
             return Ok(0);
         }
-        match self.timers.begin_parking(self.context, self.leadership, &wanted, &mut self.last_producer).await
+        match self
+            .timers
+            .begin_parking(self.features, self.leadership, &wanted, &mut self.last_producer)
+            .await
         {
             Ok(Some(last_offset)) => {
                 self.schedule.remove(Some(cohort), last_offset + 1);
@@ -316,7 +321,7 @@ impl Checks<'_> {
             }
             Ok(None) => Ok(PAUSE_MS_MIN),
             Err(cause) => {
-                self.timers.report_parking_failure(self.context, &cause);
+                self.timers.report_parking_failure(&self.features.context, &cause);
                 self.write_checks(Some(cohort)).await
             }
         }

@@ -18,7 +18,7 @@ use super::leader::{DecisionLock, Outcome};
 use super::records::{read_record, read_records};
 use super::requests::{Command, Stamp, Target};
 use super::state::Status;
-use crate::context::Context;
+use crate::Features;
 use crate::record_features::key_index::message_ids::OffsetsById;
 
 const ALREADY_DELIVERED: &str = "the record was already delivered";
@@ -60,7 +60,7 @@ impl From<AppendError> for Failure {
 ///
 /// The caller should not hold the [`DecisionLock`] yet, because no record is delivered meanwhile.
 pub(super) async fn resolve_targets<'a>(
-    context: &Context,
+    features: &Features,
     timers: &ReplicaTimers,
     commands: impl Iterator<Item = &'a Command>,
     timeout: Duration,
@@ -109,7 +109,7 @@ pub(super) async fn resolve_targets<'a>(
     let originals = if ids.is_empty() {
         Ok(OffsetsById::new())
     } else {
-        let index = context.key_indexes.of(partition).ok_or(AppendError::Loading)?;
+        let index = features.key_indexes.of(partition).ok_or(AppendError::Loading)?;
         index.find_originals(&ids, end, timeout).await
     };
     if !is_leader() {

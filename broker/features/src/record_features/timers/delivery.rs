@@ -5,6 +5,8 @@ use std::io::{Cursor, Write as _};
 use std::time::Duration;
 
 use broker_config::log;
+use broker_server::append::record_append_metrics;
+use broker_server::context::Context;
 use broker_shard::Acks;
 use broker_shard::batch_codec::{self, RECORDS_PER_YIELD};
 use broker_shard::error_codes::AppendError;
@@ -28,8 +30,7 @@ use super::leader::{DecisionLock, Outcome};
 use super::records::{ReadRecords, StoredRecord, read_records};
 use super::state::Timer;
 use super::{ReplicaTimers, now_ms};
-use crate::append::record_append_metrics;
-use crate::context::Context;
+use crate::Features;
 use crate::limits;
 
 /// The size of the originals that are read at once, unless a single one is larger.
@@ -50,15 +51,15 @@ const REPLACED_HEADERS: [&str; 7] =
 
 impl ReplicaTimers {
     /// Delivers due records whenever this replica is the leader.
-    pub(super) async fn deliver(&self, context: &Context) {
+    pub(super) async fn deliver(&self, features: &Features) {
         let mut count = limits::DUE_TIMERS_MAX.count();
         loop {
             if self.next_due(1).is_empty() {
                 self.changed.notified().await;
                 continue;
             }
-            let permit = context.timers.delivery_permits.0.acquire(1).await;
-            let delivered = self.deliver_next(context, &mut count).await;
+            let permit = features.timers.delivery_permits.0.acquire(1).await;
+            let delivered = self.deliver_next(&features.context, &mut count).await;
             drop(permit);
             match delivered {
                 Ok(()) => reactor::yield_if_needed().await,

@@ -7,15 +7,15 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_config::topic_config::TopicConfig;
 use broker_metadata::topic_name::PARKING_SUFFIX;
+use broker_server::append::reserved_headers::deduplicates;
+use broker_server::context::Context;
 use broker_shard::batch_codec::{self, RECORDS_PER_YIELD};
 use broker_shard::error_codes::AppendError;
 use broker_shard::partition::{AppendHandle, AppendOptions, Partition, Role};
 use broker_shard::validate::PreparedBatch;
 use reactor::YieldBudget;
 use storage::StageError;
-use tracing::warn;
 use wire::kafka::hidden::{self, Mark};
 use wire::kafka::record_batch::{Batch, BatchError, BatchHeader};
 use wire::kafka::reserved_headers::{HALF, MESSAGE_ID, ReservedHeaders};
@@ -25,20 +25,15 @@ use super::commands::{CommandChecker, Targets, resolve_targets};
 use super::leader::{DecisionLock, Outcome};
 use super::metrics::BatchCounts;
 use super::requests::{self, Command, Request, Rules, Target};
-use crate::context::Context;
+use crate::Features;
 use crate::record_features::dedup::{self, MessageId};
 
 /// The maximum number of records in a batch that is inspected.
 const RECORDS_MAX: i32 = 131_072;
 /// How long a batch waits for the partition's timers or message IDs before its client is told to retry.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(5);
-/// The number of topics for which an ignored delay is logged.
-const WARNED_TOPICS_MAX: usize = 10_000;
 /// The bytes that a mark adds to a record, at most.
 const MARK_BYTES: usize = 20;
-
-/// The headers that delay a record.
-pub(crate) const DELAYS: ReservedHeaders = ReservedHeaders::RELATIVE_DELAY.union(ReservedHeaders::DELIVER_AT);
 
 /// What the records of a batch ask for. Each list holds offset deltas in ascending order.
 #[derive(Default)]
@@ -48,53 +43,14 @@ struct Inspection {
     message_ids: Vec<(i32, MessageId)>,
 }
 
-/// Returns whether a batch must go through [`inspect_and_append`], which may wait for more than buffer space.
-pub(crate) fn needs_inspection(partition: &Partition, batch: &PreparedBatch) -> bool {
-    let headers = batch.reserved_headers;
-    headers != ReservedHeaders::NONE && {
-        let config = partition.config();
-        headers.intersects(ReservedHeaders::HALF.union(ReservedHeaders::COMMAND))
-            || (config.delay_enable && headers.intersects(DELAYS))
-            || deduplicates(&config, batch)
-    }
-}
-
-/// Returns whether a batch competes for disk space with the copies of hidden records, and resolves none of them.
-pub(crate) fn competes_with_copies(partition: &Partition, batch: &PreparedBatch) -> bool {
-    let headers = batch.reserved_headers;
-    (partition.config().delay_enable || headers.intersects(ReservedHeaders::HALF))
-        && !headers.intersects(ReservedHeaders::COMMAND)
-}
-
-fn deduplicates(config: &TopicConfig, batch: &PreparedBatch) -> bool {
-    config.dedup_window_ms > 0
-        && batch.reserved_headers.intersects(ReservedHeaders::MESSAGE_ID)
-        && !batch.header.attributes.is_transactional()
-}
-
-/// Reports a delay on a topic without `delay.enable`, whose sender probably expects the record to be delayed.
-pub(crate) fn report_ignored_delay(context: &Context, partition: &Partition, headers: ReservedHeaders) {
-    // A delivered record keeps its due time when it is mirrored or forwarded.
-    if !headers.intersects(ReservedHeaders::RELATIVE_DELAY)
-        && headers.intersects(ReservedHeaders::ORIGIN_OFFSET)
-    {
-        return;
-    }
-    context.shard.metrics.ignored_delay_batches.add(1);
-    let mut warned = context.timers.warned_topics.borrow_mut();
-    if warned.len() < WARNED_TOPICS_MAX && warned.insert(partition.id.topic) {
-        let partition = partition.log.name();
-        warn!(%partition, "a record has a delay header but is delivered at once, because delay.enable is false");
-    }
-}
-
 /// Decodes a batch, marks the records that must be hidden, and appends it.
 pub(crate) async fn inspect_and_append(
-    context: &Rc<Context>,
+    features: &Rc<Features>,
     partition: &Rc<Partition>,
     batch: &PreparedBatch,
     options: AppendOptions,
 ) -> Result<AppendHandle, AppendError> {
+    let context = &features.context;
     let leadership = partition.leadership();
     if leadership.role != Role::Leader {
         return Err(AppendError::NotLeader);
@@ -110,12 +66,12 @@ pub(crate) async fn inspect_and_append(
         return Err(AppendError::TooManyReservedHeaders);
     }
     let Inspection { mut marks, commands, message_ids } = inspect(context, partition, batch).await?;
-    let timers = ReplicaTimers::start(context, partition);
+    let timers = ReplicaTimers::start(features, partition);
     let targets =
-        resolve_targets(context, &timers, commands.iter().map(|(_, command)| command), LOAD_TIMEOUT).await?;
+        resolve_targets(features, &timers, commands.iter().map(|(_, command)| command), LOAD_TIMEOUT).await?;
     let mut window = None;
     if !message_ids.is_empty() {
-        let locking = reactor::timeout(LOAD_TIMEOUT, dedup::lock(context, partition));
+        let locking = reactor::timeout(LOAD_TIMEOUT, dedup::lock(features, partition));
         let locked = locking.await.unwrap_or(Err(AppendError::Loading))?;
         window = Some(locked);
     }
@@ -148,7 +104,7 @@ pub(crate) async fn inspect_and_append(
         None => appending.await?,
     };
     // If the setting was turned off while the log's first flagged batch was waiting, the timers have stopped.
-    ReplicaTimers::start(context, partition);
+    ReplicaTimers::start(features, partition);
     if !appended.is_duplicate {
         counts.record(&context.shard, partition.id.topic);
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use broker_metrics::discards::Reason;
 use broker_metrics::timers::{TimerGauges, TimersByTopic};
+use broker_server::context::Context;
 use broker_shard::shard::Shard;
 use reactor::Priority;
 use wire::kafka::Uuid;
@@ -17,7 +18,7 @@ use wire::kafka::hidden::{Decision, Mark};
 use super::leader::Outcome;
 use super::records::read_record;
 use super::{ReplicaTimers, TimerStats, Timers};
-use crate::context::Context;
+use crate::Features;
 
 /// The shortest and the longest pause between two measurements.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -61,20 +62,20 @@ impl Timers {
 }
 
 /// Starts the task that measures the timers of this shard.
-pub fn spawn(context: &Rc<Context>) {
-    reactor::spawn(Priority::Background, "timer-metrics", measure(Rc::clone(context))).detach();
+pub(crate) fn spawn(features: &Rc<Features>) {
+    reactor::spawn(Priority::Background, "timer-metrics", measure(Rc::clone(features))).detach();
 }
 
-async fn measure(context: Rc<Context>) {
+async fn measure(features: Rc<Features>) {
     loop {
         let (started_at, mut topics) = (reactor::now(), TimersByTopic::default());
-        for timers in context.timers.all() {
+        for timers in features.timers.all() {
             if timers.is_leader() {
                 topics.add(timers.partition.id.topic, timers.measure().await);
             }
             reactor::yield_if_needed().await;
         }
-        context.timers.gauges.replace(Arc::new(topics));
+        features.timers.gauges.replace(Arc::new(topics));
         reactor::sleep((started_at.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
     }
 }

@@ -35,7 +35,7 @@ mod snapshot;
 mod state;
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -49,13 +49,13 @@ use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::sync::{Notify, Semaphore, Sender};
 use reactor::{Priority, SchedulingGroup};
 use storage::Watch;
-use wire::kafka::{ErrorCode, Uuid};
+use wire::kafka::ErrorCode;
 
-use crate::context::Context;
+use crate::Features;
 use crate::limits;
 use crate::record_features::log_cache::ReplayPosition;
 use leader::Term;
-pub use moves::{ReleasedTimers, adopt, release};
+pub(crate) use moves::{ReleasedTimers, adopt, release};
 use replay::Files;
 pub use requests::check_header;
 use state::Timer;
@@ -65,8 +65,6 @@ pub use state::{Status, TimerState};
 #[derive(Default)]
 pub struct Timers {
     replicas: RefCell<BTreeMap<PartitionId, Rc<ReplicaTimers>>>,
-    /// The topics for which an ignored delay header has been logged.
-    warned_topics: RefCell<BTreeSet<Uuid>>,
     check_permits: checks::CheckPermits,
     /// The latest measurement for the metrics.
     gauges: RefCell<Arc<TimersByTopic>>,
@@ -139,13 +137,13 @@ impl Timers {
 }
 
 /// Starts the timers of this shard's replicas of a topic that need them. Call this whenever the topic changes.
-pub async fn start_for_topic(context: &Rc<Context>, topic: &Topic) {
+pub(crate) async fn start_for_topic(features: &Rc<Features>, topic: &Topic) {
     for partition in &topic.partitions {
         let id = PartitionId { topic: topic.id, index: partition.index };
         if let Some(partition) =
-            context.shard.partition_if_open(id).filter(|partition| needs_timers(partition))
+            features.context.shard.partition_if_open(id).filter(|partition| needs_timers(partition))
         {
-            ReplicaTimers::start(context, &partition).changed.notify_all();
+            ReplicaTimers::start(features, &partition).changed.notify_all();
         }
         reactor::yield_if_needed().await;
     }
@@ -163,8 +161,8 @@ fn needs_timers(partition: &Partition) -> bool {
 
 impl ReplicaTimers {
     /// Returns the timers of a replica, and starts their task if necessary.
-    fn start(context: &Rc<Context>, partition: &Rc<Partition>) -> Rc<Self> {
-        if let Some(running) = context.timers.get(partition.id)
+    fn start(features: &Rc<Features>, partition: &Rc<Partition>) -> Rc<Self> {
+        if let Some(running) = features.timers.get(partition.id)
             && Rc::ptr_eq(&running.partition, partition)
         {
             return running;
@@ -172,7 +170,7 @@ impl ReplicaTimers {
         let timers = Rc::new(Self::new(partition));
         // A second task would change the files that the first one has passed on.
         if !partition.is_leaving() {
-            timers.spawn(context, None);
+            timers.spawn(features, None);
         }
         timers
     }
@@ -196,17 +194,19 @@ impl ReplicaTimers {
     }
 
     /// Starts the task. Without `files`, it loads the snapshot first.
-    fn spawn(self: &Rc<Self>, context: &Rc<Context>, files: Option<Files>) {
-        context.timers.replicas.borrow_mut().insert(self.partition.id, Rc::clone(self));
-        let task = Rc::clone(self).run(Rc::clone(context), files);
+    fn spawn(self: &Rc<Self>, features: &Rc<Features>, files: Option<Files>) {
+        features.timers.replicas.borrow_mut().insert(self.partition.id, Rc::clone(self));
+        let task = Rc::clone(self).run(Rc::clone(features), files);
         reactor::spawn_in_group(SchedulingGroup::SYSTEM, Priority::Latency, "timers", task).detach();
     }
 
-    async fn run(self: Rc<Self>, context: Rc<Context>, files: Option<Files>) {
+    async fn run(self: Rc<Self>, features: Rc<Features>, files: Option<Files>) {
         let work = async {
-            let (deliver, check_back) = (pin!(self.deliver(&context)), pin!(self.check_back(&context)));
-            let (replay, park) = (pin!(self.replay(&context, files)), pin!(self.complete_parking(&context)));
-            let (relocate, stop) = (pin!(self.relocate(&context)), Box::pin(context.stopping.wait()));
+            let (deliver, check_back) = (pin!(self.deliver(&features)), pin!(self.check_back(&features)));
+            let (replay, park) =
+                (pin!(self.replay(&features, files)), pin!(self.complete_parking(&features)));
+            let (relocate, stop) =
+                (pin!(self.relocate(&features)), Box::pin(features.context.stopping.wait()));
             let others = select(select(deliver, check_back), select(select(park, relocate), stop));
             match select(replay, others).await {
                 Either::Left((files, _)) => Some(files),
@@ -218,7 +218,7 @@ impl ReplicaTimers {
             let _ = successor.send(self.take_state(files));
         }
         self.changed.notify_all();
-        let mut replicas = context.timers.replicas.borrow_mut();
+        let mut replicas = features.timers.replicas.borrow_mut();
         if replicas.get(&self.partition.id).is_some_and(|current| Rc::ptr_eq(current, &self)) {
             replicas.remove(&self.partition.id);
         }

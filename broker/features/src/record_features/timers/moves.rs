@@ -13,11 +13,11 @@ use super::ReplicaTimers;
 use super::checks::History;
 use super::replay::Files;
 use super::state::{Timer, TimerState};
-use crate::context::Context;
+use crate::Features;
 use crate::record_features::log_cache::ReplayPosition;
 
 /// The timers of a replica that is between two shards.
-pub struct ReleasedTimers {
+pub(crate) struct ReleasedTimers {
     state: TimerState,
     position: ReplayPosition,
     due: VecDeque<Timer>,
@@ -26,9 +26,9 @@ pub struct ReleasedTimers {
 }
 
 /// Ends the timers of a replica that is leaving this shard, if it has any. Returns once they no longer use its files.
-pub async fn release(context: &Context, partition: &Rc<Partition>) -> Option<ReleasedTimers> {
+pub(crate) async fn release(features: &Features, partition: &Rc<Partition>) -> Option<ReleasedTimers> {
     let timers =
-        context.timers.get(partition.id).filter(|timers| Rc::ptr_eq(&timers.partition, partition))?;
+        features.timers.get(partition.id).filter(|timers| Rc::ptr_eq(&timers.partition, partition))?;
     let (successor, released) = oneshot();
     timers.successor.replace(Some(successor));
     timers.watch.mark(0);
@@ -36,7 +36,7 @@ pub async fn release(context: &Context, partition: &Rc<Partition>) -> Option<Rel
 }
 
 /// Continues the timers of a replica that has arrived on this shard.
-pub fn adopt(context: &Rc<Context>, partition: &Rc<Partition>, released: ReleasedTimers) {
+pub(crate) fn adopt(features: &Rc<Features>, partition: &Rc<Partition>, released: ReleasedTimers) {
     let ReleasedTimers { state, position, due, files, check_history } = released;
     let timers = Rc::new(ReplicaTimers::new(partition));
     timers.state.replace(state);
@@ -45,7 +45,7 @@ pub fn adopt(context: &Rc<Context>, partition: &Rc<Partition>, released: Release
         timers.due.replace(due);
     }
     timers.check_history.set(check_history);
-    timers.spawn(context, Some(files));
+    timers.spawn(features, Some(files));
 }
 
 impl ReplicaTimers {

@@ -20,6 +20,9 @@ use broker_controller::commands::create_topic::CreateTopic;
 use broker_coordinator::producer_ids;
 use broker_metadata::topic_name::parking_topic;
 use broker_metrics::discards::Reason;
+use broker_server::append::transfer;
+use broker_server::append::{local, record_append_metrics};
+use broker_server::context::Context;
 use broker_shard::PartitionId;
 use broker_shard::batch_codec::{self, RECORDS_PER_YIELD};
 use broker_shard::error_codes::AppendError;
@@ -42,9 +45,7 @@ use super::marking::apply_marks;
 use super::metrics::BatchCounts;
 use super::records::{StoredRecord, read_record, read_records};
 use super::{ReplicaTimers, Status};
-use crate::append::transfer;
-use crate::append::{local, record_append_metrics};
-use crate::context::Context;
+use crate::Features;
 use crate::queue::dead_letters::{ENABLE_SETTING, HEADER_PREFIX};
 
 /// The size of the half messages in one batch, unless a single one is larger.
@@ -126,11 +127,12 @@ impl ReplicaTimers {
     /// again shortly.
     pub(super) async fn begin_parking(
         &self,
-        context: &Context,
+        features: &Features,
         leadership: Leadership,
         wanted: &[i64],
         last_producer: &mut Option<Producer>,
     ) -> Result<Option<i64>, ParkError> {
+        let context = &features.context;
         // This comes first, because it needs no parking topic.
         if wanted.iter().any(|offset| self.is_abandoned(*offset)) {
             return self.roll_back_abandoned(context, leadership, wanted).await;
@@ -142,7 +144,7 @@ impl ReplicaTimers {
         if context.shard.store.is_full() {
             return Err(ParkError::Write(ErrorCode::KafkaStorageError));
         }
-        let permit = context.timers.parking_permits.0.acquire(1).await;
+        let permit = features.timers.parking_permits.0.acquire(1).await;
         self.route(context).await?;
         let mut offsets = self.choose_batch(wanted).await?;
         drop(permit);
@@ -164,7 +166,7 @@ impl ReplicaTimers {
     }
 
     /// Performs steps 2 and 3 whenever this replica is the leader.
-    pub(super) async fn complete_parking(&self, context: &Rc<Context>) {
+    pub(super) async fn complete_parking(&self, features: &Rc<Features>) {
         loop {
             let parking = self.state.borrow().parking();
             let Some((offsets, mark_offset)) =
@@ -175,9 +177,9 @@ impl ReplicaTimers {
                 continue;
             };
             // Boxed to keep the task small for partitions without half messages.
-            if let Err(cause) = Box::pin(self.copy_batch(context, &offsets, mark_offset)).await {
+            if let Err(cause) = Box::pin(self.copy_batch(features, &offsets, mark_offset)).await {
                 if !self.is_parking_stalled.replace(true) {
-                    self.report_parking_failure(context, &cause);
+                    self.report_parking_failure(&features.context, &cause);
                 }
                 reactor::sleep(RETRY_DELAY).await;
             }
@@ -256,12 +258,13 @@ impl ReplicaTimers {
     /// Copies the half messages at `offsets` with the producer that the record at `mark_offset` names.
     async fn copy_batch(
         &self,
-        context: &Rc<Context>,
+        features: &Rc<Features>,
         offsets: &[i64],
         mark_offset: i64,
     ) -> Result<(), ParkError> {
+        let context = &features.context;
         let (partition, leadership) = (&self.partition, self.partition.leadership());
-        let permit = context.timers.parking_permits.0.acquire(1).await;
+        let permit = features.timers.parking_permits.0.acquire(1).await;
         let Route { target, source } = self.route(context).await?;
         let mark = read_record(partition, mark_offset).await.map_err(ParkError::Partition)?;
         // The record is missing only if an operator has had its corrupt batch skipped.

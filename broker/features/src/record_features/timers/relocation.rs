@@ -30,7 +30,7 @@ use super::copy_space::COPY_GROWTH_BYTES;
 use super::delivery::new_header;
 use super::records::{StoredRecord, read_record};
 use super::{ReplicaTimers, Timers, now_ms};
-use crate::context::Context;
+use crate::Features;
 use crate::limits::{DUE_TIMERS_MAX, RELOCATION_DELAY_MS_MIN, RELOCATION_SPARSE_DIVISOR};
 
 /// The pause after a round has failed. The next request starts another one.
@@ -64,7 +64,7 @@ struct Round {
 /// The state that only the relocating task uses.
 struct Relocator<'a> {
     timers: &'a ReplicaTimers,
-    context: &'a Context,
+    features: &'a Features,
     last_round: Round,
     /// The end of a prefix whose oldest record was about to be delivered, and when the wait for that began.
     postponed: Option<(i64, Instant)>,
@@ -85,9 +85,9 @@ impl Timers {
 
 impl ReplicaTimers {
     /// Serves the requests for relocation whenever this replica is the leader.
-    pub(super) async fn relocate(&self, context: &Context) {
+    pub(super) async fn relocate(&self, features: &Features) {
         let mut relocator =
-            Relocator { timers: self, context, last_round: Round::default(), postponed: None };
+            Relocator { timers: self, features, last_round: Round::default(), postponed: None };
         loop {
             let Some(wanted_start) = self.relocation.wanted_start.take() else {
                 self.relocation.arrived.notified().await;
@@ -128,7 +128,7 @@ impl Relocator<'_> {
         let (mut remaining, mut count) = (self.pending_below(prefix.end).await, DUE_TIMERS_MAX.count());
         let mut round = Round::default();
         while !remaining.is_empty() {
-            let permit = self.context.timers.delivery_permits.0.acquire(1).await;
+            let permit = self.features.timers.delivery_permits.0.acquire(1).await;
             let offsets: Vec<i64> = remaining.iter().take(count).map(|offset| offset as i64).collect();
             let read = timers.read_pending(&offsets, &mut count).await;
             if timers.partition.leadership() != leadership {
@@ -139,7 +139,7 @@ impl Relocator<'_> {
             if !read.failed.is_empty() {
                 return Err(AppendError::Loading);
             }
-            timers.drop_missing(self.context, &read.missing);
+            timers.drop_missing(&self.features.context, &read.missing);
             for batch in timers.split_into_batches(read.records.iter()) {
                 let appended = self.append(leadership, batch).await?;
                 round =
@@ -161,7 +161,7 @@ impl Relocator<'_> {
         let (state, log) = (&self.timers.state, &self.timers.partition.log);
         let (oldest, oldest_half) = (state.borrow().next_delayed(0)?, state.borrow().oldest_half_message());
         let end = wanted_start.min(log.last_stable_offset().0).min(oldest_half.unwrap_or(i64::MAX));
-        let is_disk_full = self.context.shard.store.is_full();
+        let is_disk_full = self.features.context.shard.store.is_full();
         let (mut prefix, mut chosen) = (Prefix::default(), None);
         for (offsets, bytes) in log.closed_segments(Offset(oldest)..Offset(end)) {
             prefix.end = offsets.end.0;
@@ -220,7 +220,7 @@ impl Relocator<'_> {
         leadership: Leadership,
         mut records: Vec<&StoredRecord>,
     ) -> Result<Round, AppendError> {
-        let (timers, shard) = (self.timers, &self.context.shard);
+        let (timers, shard) = (self.timers, &self.features.context.shard);
         let lock = timers.lock_for_copies(leadership).await?;
         records.retain(|record| {
             matches!(record.mark(), Some(Mark::Delayed { .. }))

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use broker_ledger::{Budget, Charge};
+use broker_server::context::Context;
 use broker_shard::batch_codec::RECORDS_PER_YIELD;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::{Instant, YieldBudget};
@@ -22,7 +23,7 @@ use super::index::TimerIndex;
 use super::snapshot::{FILES, Snapshot};
 use super::state::TimerState;
 use super::{ReplicaTimers, Timers, needs_timers, now_ms};
-use crate::context::Context;
+use crate::Features;
 use crate::limits;
 use crate::record_features::log_cache::{self, ReplayPosition};
 
@@ -85,11 +86,12 @@ impl ReplicaTimers {
 
     /// Follows the log for as long as the replica needs timers and stays on this shard. It continues with the `files` of
     /// the previous shard, if there are any.
-    pub(super) async fn replay(&self, context: &Context, files: Option<Files>) -> Files {
+    pub(super) async fn replay(&self, features: &Features, files: Option<Files>) -> Files {
+        let context = &features.context;
         let mut replay = Replay {
             timers: self,
             context,
-            shard: &context.timers,
+            shard: &features.timers,
             dir: self.partition.log.dir(),
             index: TimerIndex::default(),
             memory: context

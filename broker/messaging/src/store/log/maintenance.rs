@@ -7,8 +7,8 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use broker_features::queue::coalesced;
 use broker_queue::{DeadReason, Horizon, Queue, Step};
-use broker_server::queue::coalesced;
 use futures_util::future::select;
 
 use super::chunk::Slot;

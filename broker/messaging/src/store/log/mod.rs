@@ -24,12 +24,13 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use broker_features::Features;
+use broker_features::queue::amqp::SharePartition;
+use broker_features::record_features::timers::ReplicaTimers;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
 use broker_metadata::messaging::rule::Direction;
 use broker_queue::{AcquiredRange, Departure, Outcome};
 use broker_server::context::Context;
-use broker_server::queue::amqp::SharePartition;
-use broker_server::record_features::timers::ReplicaTimers;
 use broker_shard::PartitionId;
 use broker_shard::partition::Partition;
 use bytes::Bytes;
@@ -61,6 +62,7 @@ struct LogStore {
     /// Unique on the shard. A share-partition can outlive its store, and then gets another.
     id: u64,
     context: Rc<Context>,
+    features: Rc<Features>,
     share: SharePartition,
     /// The timers of a delay queue. They outlive the deletion of its partition, so that its messages can be counted.
     timers: Option<Rc<ReplicaTimers>>,
@@ -107,15 +109,16 @@ pub(super) async fn open(
 ) -> Result<Rc<dyn Store>, StoreError> {
     let id = PartitionId { topic: queue.topic().ok_or(StoreError::Deleted)?, index: partition };
     let share =
-        match SharePartition::open(&messaging.context, id, &queue, skips_backlog(&queue, partition)).await {
+        match SharePartition::open(&messaging.features, id, &queue, skips_backlog(&queue, partition)).await {
             Err(ErrorCode::GroupIdNotFound) => return Err(StoreError::Deleted),
             opened => opened?,
         };
     let store = Rc::new(LogStore {
         id: messaging.read_cache.new_store_id(),
         context: Rc::clone(&messaging.context),
+        features: Rc::clone(&messaging.features),
         share,
-        timers: messaging.context.timers.get(id).filter(|_| queue.is_delay_queue),
+        timers: messaging.features.timers.get(id).filter(|_| queue.is_delay_queue),
         cache: Rc::clone(&messaging.read_cache),
         definition: RefCell::new(queue),
         holders: RefCell::default(),
@@ -257,7 +260,7 @@ impl Store for LogStore {
         let budget = self.context.config.queue.bytes_max as usize;
         let bytes = machine.annotations().memory_bytes();
         let has_room = bytes < budget / ANNOTATIONS_SHARE
-            && (bytes < ANNOTATIONS_BYTES_MIN || self.context.queues.used_bytes() < budget / 4 * 3);
+            && (bytes < ANNOTATIONS_BYTES_MIN || self.features.queues.used_bytes() < budget / 4 * 3);
         let merged = annotations::merge(machine.annotations().get(offset), added, has_room)?;
         drop(machine);
         self.share.update(|machine, _| machine.set_annotations(offset, &merged));

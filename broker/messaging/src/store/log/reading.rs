@@ -2,9 +2,9 @@
 
 use std::rc::Rc;
 
+use broker_features::queue::reader::Reader;
 use broker_filter::Filter;
 use broker_queue::{BatchContent, Horizon, Queue, RecordInfo, Step};
-use broker_server::queue::reader::Reader;
 use broker_shard::partition::Isolation;
 use reactor::resource::ClientKey;
 use tracing::warn;

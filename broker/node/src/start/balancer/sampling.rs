@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use broker_features::Features;
+use broker_features::lifecycle::{self, Memory};
 use broker_ledger::Budget;
 use broker_server::context::Context;
 use broker_shard::PartitionId;
@@ -64,13 +66,14 @@ struct Progress {
 }
 
 impl Counters {
-    pub(super) fn read(context: &Context) -> Self {
+    pub(super) fn read(features: &Features) -> Self {
+        let context = &features.context;
         let (store, ledger) = (context.shard.store.stats(), &context.shard.ledger);
         let budgets = [
             // One client can use only half of this budget, and idle producers start to expire early there.
             (store.producer_bytes, store.producer_bytes_max / 2),
             (ledger.used(Budget::MessageIds) as u64, ledger.limit(Budget::MessageIds) as u64),
-            (context.queues.used_bytes() as u64, context.config.queue.bytes_max),
+            (features.queues.used_bytes() as u64, context.config.queue.bytes_max),
         ];
         Self {
             at: reactor::now(),
@@ -143,7 +146,8 @@ impl Progress {
 }
 
 /// Measures the open partitions of a shard for one interval. The log's growth counts, so followers are covered too.
-pub(super) async fn measure_partitions(context: Rc<Context>) -> Activity {
+pub(super) async fn measure_partitions(features: Rc<Features>) -> Activity {
+    let context = &features.context;
     let (shard, mut budget) = (&context.shard, YieldBudget::every(PARTITIONS_PER_YIELD));
     let mut baseline = Vec::with_capacity(shard.partition_count());
     while let Some(partition) = shard.partition_at(baseline.len()) {
@@ -159,14 +163,14 @@ pub(super) async fn measure_partitions(context: Rc<Context>) -> Activity {
     for (id, before) in baseline {
         budget.step().await;
         let Some(partition) = shard.partition_if_open(id) else { continue };
-        let used = usage(&context, &partition, before);
+        let used = usage(&features, &partition, before);
         if used.iter().any(|amount| *amount > 0.0) {
             total.iter_mut().zip(used).for_each(|(total, amount)| *total += amount);
-            active.extend(may_move(&context, id).then_some((id, used)));
+            active.extend(may_move(context, id).then_some((id, used)));
         }
     }
     // Share coordinators use this budget too.
-    total[Resource::Queues as usize] = context.queues.used_bytes() as f32;
+    total[Resource::Queues as usize] = features.queues.used_bytes() as f32;
     let mut heaviest = BTreeMap::new();
     for (id, used) in active {
         let share =
@@ -197,17 +201,18 @@ fn idle_cpu_seconds() -> Option<f64> {
     Some(ticks.sum::<Option<f64>>()? / 100.0)
 }
 
-fn usage(context: &Context, partition: &Partition, before: Progress) -> Load {
+fn usage(features: &Features, partition: &Partition, before: Progress) -> Load {
     let after = Progress::of(partition);
     let written = after.size_bytes.saturating_sub(before.size_bytes);
     let records = (after.end_offset - before.end_offset).max(0) as u64;
     let work = written + after.read_bytes.saturating_sub(before.read_bytes) + records * RECORD_WORK_BYTES;
+    let Memory { message_id_bytes, queue_bytes } = lifecycle::memory_of(features, partition.id);
     [
         work as f32,
         written as f32,
         partition.log.producer_count() as f32,
-        context.deduplication.bytes_of(partition.id) as f32,
-        context.queues.bytes_of(partition.id) as f32,
+        message_id_bytes as f32,
+        queue_bytes as f32,
     ]
 }
 

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use broker_config::ids::ShardId;
 use broker_controller::commands::move_replicas::{SlotChange, SlotError};
+use broker_features::{Features, lifecycle};
 use broker_metrics::discards::{Reason, Resource};
 use broker_replication::{self as replication, ReleasedReplica};
 use broker_server::context::Context;
@@ -138,10 +139,11 @@ async fn prepare<'a>(
     prepare_target.await.map_err(|_| MoveError::Stopping.to_string())??;
 
     // This comes last, because it holds back dead letters.
-    let features = features::prepare(context, &partition).await?;
+    let source = Features::of(context).ok_or_else(|| MoveError::Stopping.to_string())?;
+    let features = features::prepare(&source, &partition).await?;
     let needs = features.needs();
-    let check = move |target: Rc<Context>| async move { features::check_target(&target, id, needs) };
-    context.on_shard_uncounted(target, check).await.map_err(|_| MoveError::Stopping.to_string())??;
+    let check = move |target: Rc<Features>| async move { lifecycle::check_room(&target, needs) };
+    source.on_shard_uncounted(target, check).await.map_err(|_| MoveError::Stopping.to_string())??;
     Ok(Leaving { attempt, partition, leadership, replica, log: guard, features })
 }
 
@@ -362,8 +364,10 @@ async fn install(context: &Rc<Context>, released: Released, log: Log) {
     if let Some((manager, replica)) = context.replica_manager.as_ref().zip(released.replica) {
         manager.adopt_replica(&partition, replica);
     }
-    features::adopt(context, &partition, released.features);
-    replicas::update_adopted(context, &image, topic, described).await;
+    if let Some(features) = Features::of(context) {
+        features::adopt(&features, &partition, released.features);
+        replicas::update_adopted(&features, &image, topic, described).await;
+    }
 }
 
 /// Runs `work` on every shard concurrently, and returns whether it has returned `true` on all.

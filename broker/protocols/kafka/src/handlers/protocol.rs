@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use broker_config::listener::ListenerId;
+use broker_features::Features;
 use broker_server::net::admission::AcceptRateLimiter;
 use broker_server::net::listener;
 use reactor::{Priority, TcpListener};
@@ -15,6 +16,8 @@ use super::records::fetch_sessions::FetchSessions;
 
 /// The Kafka [protocol](broker_server::net::protocol::Protocol) on one shard.
 pub struct KafkaProtocol {
+    /// The shard's queues and record features.
+    pub(crate) features: Rc<Features>,
     /// The incremental fetch sessions of this shard's connections (KIP-227).
     pub fetch_sessions: RefCell<FetchSessions>,
     /// The brokers to advertise, indexed by listener.
@@ -24,15 +27,21 @@ pub struct KafkaProtocol {
 }
 
 impl KafkaProtocol {
-    /// Creates the state for the shard of `context`. `advertised_brokers` has one entry per listener.
+    /// Creates the state for the shard of `features`. `advertised_brokers` has one entry per listener.
     pub fn new(
-        context: &Context,
+        features: &Rc<Features>,
         advertised_brokers: Vec<Brokers>,
         management: ManagementHandler,
     ) -> KafkaProtocol {
+        let context = &features.context;
         let slots = context.config.network.fetch_session_slots as usize / context.mesh.shards() as usize;
         let sessions = FetchSessions::new(slots, context.shard.memory.sessions.clone());
-        KafkaProtocol { fetch_sessions: RefCell::new(sessions), advertised_brokers, management }
+        KafkaProtocol {
+            features: Rc::clone(features),
+            fetch_sessions: RefCell::new(sessions),
+            advertised_brokers,
+            management,
+        }
     }
 
     /// Starts a task that accepts and serves Kafka connections until `socket` is closed.

@@ -20,6 +20,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use broker_controller::cluster;
+use broker_features::queue::sessions;
 use broker_metrics::CloseReason;
 use broker_security::transport::Transport;
 use broker_server::append::Backlog;
@@ -30,7 +31,6 @@ use broker_server::net::outgoing::OutgoingFrame;
 use broker_server::net::protocol::Protocol;
 use broker_server::net::{handshake, revocation};
 use broker_server::peer::{ClientLiveness, Login};
-use broker_server::queue::sessions;
 use futures_util::future::{Either, select};
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::CpuMeter;
@@ -96,7 +96,7 @@ impl Protocol for KafkaProtocol {
         queue.changed.notify_all();
         writer.await;
         self.fetch_sessions.borrow_mut().remove_for_connection(connection.peer().connection);
-        sessions::end_for_connection(&connection.context, connection.peer().connection).await;
+        sessions::end_for_connection(&self.features, connection.peer().connection).await;
     }
 }
 

@@ -5,12 +5,12 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::str::FromStr;
 
+use broker_features::limits::QUERY_READ_BYTES;
+use broker_features::record_features::query;
 use broker_metadata::image::MetadataImage;
 use broker_metadata::topic_name::HALF_CHECKS_TOPIC;
 use broker_server::context::Context;
 use broker_server::join::join_all;
-use broker_server::limits::QUERY_READ_BYTES;
-use broker_server::record_features::query;
 use broker_server::rpc::{self, HasLeader};
 use broker_shard::PartitionId;
 use broker_shard::partition::{Isolation, OffsetQuery, Partition};

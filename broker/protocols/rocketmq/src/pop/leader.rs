@@ -2,10 +2,11 @@
 
 use std::rc::Rc;
 
+use broker_features::Features;
+use broker_features::queue::pop::{PopQueue, Receipt};
+use broker_features::queue::{AcquireLimits, AcquiredRange, Commit, Delivery};
 use broker_metrics::activity::Traffic;
 use broker_server::context::Context;
-use broker_server::queue::pop::{PopQueue, Receipt};
-use broker_server::queue::{AcquireLimits, AcquiredRange, Commit, Delivery};
 use broker_shard::partition::Partition;
 use reactor::YieldBudget;
 use reactor::resource::ClientKey;
@@ -46,11 +47,11 @@ struct Page<'a> {
 }
 
 impl PopLeader {
-    pub(crate) fn new(context: &Rc<Context>, group_calls: &Rc<Calls>, reads: &Reads) -> Self {
+    pub(crate) fn new(features: &Rc<Features>, group_calls: &Rc<Calls>, reads: &Reads) -> Self {
         let (watches, remainders) = (Rc::clone(&reads.watches), Rc::clone(&reads.remainders));
         Self {
-            context: Rc::clone(context),
-            positions: Positions::start(context, group_calls),
+            context: Rc::clone(&features.context),
+            positions: Positions::start(features, group_calls),
             watches,
             remainders,
         }

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_server::context::Context;
-use broker_server::queue::pop::PopQueue;
+use broker_features::Features;
+use broker_features::queue::pop::PopQueue;
 use futures_util::{StreamExt as _, stream};
 use reactor::resource::ClientKey;
 use reactor::{Instant, Priority};
@@ -44,14 +44,14 @@ pub(crate) enum Start {
 
 /// Opens the POP queues of one shard, and publishes their positions.
 pub(crate) struct Positions {
-    context: Rc<Context>,
+    features: Rc<Features>,
     group_calls: Rc<Calls>,
 }
 
 impl Positions {
     /// Starts the task that publishes positions. It sleeps while the shard has no POP queue.
-    pub(crate) fn start(context: &Rc<Context>, group_calls: &Rc<Calls>) -> Rc<Self> {
-        let positions = Rc::new(Self { context: Rc::clone(context), group_calls: Rc::clone(group_calls) });
+    pub(crate) fn start(features: &Rc<Features>, group_calls: &Rc<Calls>) -> Rc<Self> {
+        let positions = Rc::new(Self { features: Rc::clone(features), group_calls: Rc::clone(group_calls) });
         reactor::spawn(Priority::Latency, "rocketmq-pop-positions", Rc::clone(&positions).run()).detach();
         positions
     }
@@ -68,13 +68,13 @@ impl Positions {
         start: Option<Start>,
         key: ClientKey,
     ) -> Outcome<PopQueue> {
-        let (context, id) = (&self.context, queue.id());
+        let (context, id) = (&self.features.context, queue.id());
         let (partition, _) = context.shard.partition_or_source(id).ok_or(ErrorCode::NotLeaderOrFollower)?;
         if partition.id != id {
             let remark = "POP consumers cannot read a view; subscribe to its source topic with a filter";
             return Err(Failure::new(response_code::REQUEST_CODE_NOT_SUPPORTED, remark));
         }
-        let found = PopQueue::find(context, id, group).await?;
+        let found = PopQueue::find(&self.features, id, group).await?;
         let mut is_stale = false;
         if let Some(open) = found.as_ref().filter(|_| start.is_some())
             && is_older(open.activity().confirmed_at.get(), CHECK_INTERVAL)
@@ -115,8 +115,8 @@ impl Positions {
         let register = RegisterPop { group: group.to_owned(), queue, initial_offsets, key: key.to_bits() };
         let (registration, offset) =
             self.group_calls.coordinator(group, key, register, calls::deadline()).await?;
-        stale.inspect(|stale| stale.delete(&self.context, Some(offset)));
-        let open = PopQueue::create(&self.context, queue.id(), group, registration, offset).await?;
+        stale.inspect(|stale| stale.delete(&self.features, Some(offset)));
+        let open = PopQueue::create(&self.features, queue.id(), group, registration, offset).await?;
         if open.registration() == registration {
             open.activity().confirmed_at.set(Some(reactor::now()));
         }
@@ -138,7 +138,7 @@ impl Positions {
             return Ok(Vec::new());
         }
         let is_new = stored.iter().all(|(other, _)| other.topic != queue.topic);
-        let topic = self.context.shard.image().topic_by_id(&queue.id().topic).cloned();
+        let topic = self.features.context.shard.image().topic_by_id(&queue.id().topic).cloned();
         let topic = topic.ok_or(ErrorCode::UnknownTopicId)?;
         // Starting at the end of a topic with `retention.consumed` would delete its backlog.
         let reads_all = start == Start::Earliest
@@ -165,7 +165,7 @@ impl Positions {
     async fn run(self: Rc<Self>) {
         loop {
             let mut due = BTreeMap::<_, Vec<_>>::new();
-            for queue in PopQueue::all(&self.context).await {
+            for queue in PopQueue::all(&self.features).await {
                 let activity = queue.activity();
                 // With `retention.consumed`, a reset must take effect before other groups have moved on.
                 if queue.partition().config().retention_consumed
@@ -185,7 +185,7 @@ impl Positions {
                 }
             };
             stream::iter(due).for_each_concurrent(CONCURRENT_CALLS_MAX, publish).await;
-            reactor::sleep(broker_server::queue::coalesced(PUBLISH_INTERVAL)).await;
+            reactor::sleep(broker_features::queue::coalesced(PUBLISH_INTERVAL)).await;
         }
     }
 
@@ -200,7 +200,7 @@ impl Positions {
                 return;
             }
         }
-        stale.delete(&self.context, None);
+        stale.delete(&self.features, None);
     }
 
     /// Commits the `offset` of each of a group's queues, if any, and returns the queues that are no longer registered.

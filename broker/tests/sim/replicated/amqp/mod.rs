@@ -207,9 +207,9 @@ impl Workload {
 }
 
 fn check_released() -> Verdict {
-    simulated::contexts().iter().try_for_each(|context| match context.queues.used_bytes() {
-        0 => budgets::check_released(&context.shard)
-            .and_then(|()| budgets::check_messages_released(&context.shard)),
+    simulated::features().iter().try_for_each(|features| match features.queues.used_bytes() {
+        0 => budgets::check_released(&features.context.shard)
+            .and_then(|()| budgets::check_messages_released(&features.context.shard)),
         bytes => Err(format!("deleted queues use {bytes} bytes")),
     })
 }

@@ -21,8 +21,8 @@ mod share_consumer;
 
 use std::rc::Rc;
 
+use broker_features::record_features::timers::{ReplicaTimers, TimerState};
 use broker_node::start::simulated;
-use broker_server::record_features::timers::{ReplicaTimers, TimerState};
 use reactor::injected_bugs::InjectedBug;
 use reactor::sim::Simulation;
 use reactor::sleep;
@@ -203,7 +203,7 @@ impl Workload {
             self.count("logs emptied by retention", 1);
         }
         if self.plan.deduplication == Deduplication::ShortWindow {
-            let has_no_ids = || simulated::contexts().iter().all(|each| each.deduplication.id_count() == 0);
+            let has_no_ids = || simulated::features().iter().all(|each| each.deduplication.id_count() == 0);
             self.within("the message IDs to expire", until(has_no_ids)).await;
         }
         let client = self.client(0, "teardown");
@@ -233,19 +233,19 @@ impl Workload {
 
 /// Returns the timers of all replicas on the nodes that are running.
 fn timers() -> Vec<Rc<ReplicaTimers>> {
-    simulated::contexts().iter().flat_map(|context| context.timers.all()).collect()
+    simulated::features().iter().flat_map(|features| features.timers.all()).collect()
 }
 
 /// Checks that no memory and no file of the deleted topic is left.
 async fn check_released(faults: &Faults) -> Verdict {
-    for context in simulated::contexts() {
-        let (timers, ids) = (context.timers.all().len(), context.deduplication.id_count());
+    for features in simulated::features() {
+        let (timers, ids) = (features.timers.all().len(), features.deduplication.id_count());
         if timers + ids > 0 {
             return Err(format!(
                 "the deleted topic has {timers} replicas with timers, and {ids} message IDs"
             ));
         }
-        budgets::check_released(&context.shard)?;
+        budgets::check_released(&features.context.shard)?;
     }
     for node in 0..faults.cluster.nodes {
         if let Some(path) = faults::cache_files(faults, node).await.first() {

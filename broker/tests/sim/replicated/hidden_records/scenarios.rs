@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use broker_node::start::simulated;
-use broker_server::limits::{
+use broker_features::limits::{
     DUE_TIMERS_MAX, RELOCATION_DELAY_MS_MIN, TIMER_SNAPSHOT_AFTER_BYTES, TIMERS_PER_RUN,
 };
+use broker_node::start::simulated;
 use futures_util::future::{join, join3};
 use reactor::injected_bugs::InjectedBug;
 use reactor::sim::Link;

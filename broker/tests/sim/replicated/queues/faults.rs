@@ -2,9 +2,9 @@
 
 use std::rc::Rc;
 
+use broker_features::queue::commands;
 use broker_node::start::simulated;
 use broker_server::context::Context;
-use broker_server::queue::commands;
 use broker_shard::queues::{QueueCommand, QueueStamp, QueueStats};
 
 use super::super::clients::TOPIC;

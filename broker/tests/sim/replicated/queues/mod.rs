@@ -150,8 +150,8 @@ impl Workload {
         self.count("owner changes", self.history.borrow().owners.replacements());
         self.within("the queues to be deleted", operator::tear_down(self)).await;
         let check = || {
-            simulated::contexts().iter().try_for_each(|context| match context.queues.used_bytes() {
-                0 => budgets::check_released(&context.shard),
+            simulated::features().iter().try_for_each(|features| match features.queues.used_bytes() {
+                0 => budgets::check_released(&features.context.shard),
                 bytes => Err(format!("deleted queues use {bytes} bytes")),
             })
         };

@@ -6,8 +6,8 @@
 use std::net::SocketAddr;
 use std::rc::{Rc, Weak};
 
+use broker_features::queue::Queue;
 use broker_node::start::simulated;
-use broker_server::queue::Queue;
 use broker_shard::partition::Partition;
 use reactor::{Instant, sleep};
 
@@ -59,9 +59,11 @@ impl Owners {
 
     fn current(&mut self, node: SocketAddr, group: &'static str, index: i32) -> Option<OwnerId> {
         let replica = local_replica(node, index)?;
-        let mut contexts = simulated::contexts().into_iter();
-        let queue = contexts.find_map(|context| {
-            context.queues.loaded(replica.id, group).filter(|_| context.config.listeners[0].address == node)
+        let queue = simulated::features().into_iter().find_map(|features| {
+            features
+                .queues
+                .loaded(replica.id, group)
+                .filter(|_| features.context.config.listeners[0].address == node)
         })?;
         let queue = Rc::downgrade(&queue);
         if let Some(seen) = self.0.iter().find(|seen| seen.queue.ptr_eq(&queue)) {

@@ -8,9 +8,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use broker_coordinator::limits::SNAPSHOT_APPENDED_MIN;
+use broker_features::limits::QUEUE_SNAPSHOT_AFTER_BYTES_MIN;
 use broker_metrics::discards::Reason;
 use broker_node::start::simulated;
-use broker_server::limits::QUEUE_SNAPSHOT_AFTER_BYTES_MIN;
 use broker_shard::queues::{QueueCommand, QueueStamp};
 use broker_shard::share_state::{ChainId, ChainPart, StateRequest, StateResponse};
 use bytes::Bytes;

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use broker_coordinator::group::consumer::{GroupError, GroupQueues, GroupType};
+use broker_features::queue::commands::{self, CommandResult};
 use broker_metadata::view::{Access, AccessError, Operation, POP_QUEUE_PREFIX, Resource, TopicRef};
-use broker_server::queue::commands::{self, CommandResult};
 use broker_shard::PartitionId;
 use broker_shard::queues::{QueueCommand, QueueStats};
 use wire::kafka::alter_share_group_offsets::{

@@ -71,7 +71,7 @@ async fn delete(
     let id = context.resolve(&request.session, target).map_err(|error| error.code)?.id;
     let result = context.on_owner(id, move |owner| async move {
         let partition = owner.shard.partition(id).ok_or(ErrorCode::NotLeaderOrFollower)?;
-        let deletion = broker_server::tiering::delete_records(&owner, &partition, offset);
+        let deletion = broker_features::tiering::delete_records(&owner, &partition, offset);
         owner.shard.count_deletion(Reason::Trimmed, &partition, deletion).await
     });
     let log_start = result.await?;

@@ -5,11 +5,12 @@
 
 use std::rc::Rc;
 
+use broker_features::Features;
+use broker_features::record_features::query::{self, Query};
 use broker_metadata::client_quotas::Quota;
 use broker_metadata::view::{Access, AccessError, Operation, PartitionAccess, TopicRef, View};
 use broker_server::join::join_all;
 use broker_server::namespaces::{Charges, Subject};
-use broker_server::record_features::query::{self, Query};
 use broker_server::throttle;
 use broker_shard::PartitionId;
 use wire::kafka::describe_record::{DescribeRecordRequest, DescribeRecordResponse};
@@ -167,14 +168,16 @@ async fn on_leader<T, Fut>(
     context: &Rc<Context>,
     request: &IncomingRequest,
     access: PartitionAccess<'_>,
-    work: impl FnOnce(Rc<Context>, PartitionId) -> Fut + Clone + Send + 'static,
+    work: impl FnOnce(Rc<Features>, PartitionId) -> Fut + Clone + Send + 'static,
 ) -> Result<T, ErrorCode>
 where
     T: Send + 'static,
     Fut: Future<Output = Result<T, ErrorCode>> + 'static,
 {
     let id = context.resolve(&request.session, access).map_err(|error| error.code)?.id;
-    let call = context.on_owner_cancelable(id, move |leader| Box::pin(work(leader, id)));
+    let call = context.on_owner_cancelable(id, move |leader| {
+        Box::pin(async move { work(Features::of(&leader).ok_or(ErrorCode::NotLeaderOrFollower)?, id).await })
+    });
     match request.wait_while_connected(reactor::timeout(limits::QUERY_TIMEOUT, call)).await {
         Ok(Ok(result)) => result,
         Ok(Err(_)) | Err(_) => Err(ErrorCode::RequestTimedOut),

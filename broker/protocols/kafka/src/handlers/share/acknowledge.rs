@@ -3,8 +3,8 @@
 
 use std::rc::Rc;
 
-use broker_server::queue;
-use broker_server::queue::sessions::{self, SessionView};
+use broker_features::queue;
+use broker_features::queue::sessions::{self, SessionView};
 use wire::kafka::ErrorCode;
 use wire::kafka::share_acknowledge::{
     PartitionData, ShareAcknowledgeRequest, ShareAcknowledgeResponse, ShareAcknowledgeTopicResponse,
@@ -69,10 +69,11 @@ async fn find_session(
     body: &mut ShareAcknowledgeRequest,
 ) -> Result<SessionView, Rejection> {
     let consumer = admit(context, request, body.group_id.take(), body.member_id.take(), &body.topics)?;
+    let features = &request.protocol.features;
     let (caller, reach) = (request.caller(context), context.reach());
     Ok(match body.share_session_epoch {
         OPENING_EPOCH => Err(ErrorCode::InvalidShareSessionEpoch),
-        CLOSING_EPOCH => sessions::close(context, &caller, reach, consumer).await,
-        epoch => sessions::advance(context, &caller, reach, consumer, epoch, None).await,
+        CLOSING_EPOCH => sessions::close(features, &caller, reach, consumer).await,
+        epoch => sessions::advance(features, &caller, reach, consumer, epoch, None).await,
     }?)
 }

@@ -2,9 +2,9 @@
 
 use std::rc::Rc;
 
-use broker_server::queue::consumer;
-use broker_server::queue::sessions::SessionView;
-use broker_server::queue::{Acknowledgement, Departure, Outcome};
+use broker_features::queue::consumer;
+use broker_features::queue::sessions::SessionView;
+use broker_features::queue::{Acknowledgement, Departure, Outcome};
 use broker_shard::PartitionId;
 use wire::kafka::share_fetch::{AcknowledgementBatch, ShareTopic};
 use wire::kafka::{ErrorCode, Str};
@@ -69,11 +69,12 @@ impl Acknowledgements {
         } else {
             context.shard.disk_timeout(limits::ACKNOWLEDGEMENT_TIMEOUT)
         };
+        let features = &request.protocol.features;
         let (caller, consumer) = (request.caller(context), &session.consumer);
         let results =
-            consumer::acknowledge(context, &caller, context.reach(), consumer, self.valid, timeout).await;
+            consumer::acknowledge(features, &caller, context.reach(), consumer, self.valid, timeout).await;
         if is_closed {
-            consumer::release(context, consumer, &session.partitions, Departure::Closed).await;
+            consumer::release(features, consumer, &session.partitions, Departure::Closed).await;
         }
         let results = results.into_iter().map(|(id, result)| (id, result.err().unwrap_or(ErrorCode::None)));
         results.chain(self.invalid.into_iter().map(|id| (id, ErrorCode::InvalidRequest))).collect()

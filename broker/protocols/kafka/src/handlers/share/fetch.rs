@@ -10,13 +10,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use broker_config::share_config::SharePriority;
+use broker_features::queue::fetch::{FetchRequest, Fetched, fetch};
+use broker_features::queue::sessions::{self, SessionUpdate, SessionView};
+use broker_features::queue::{self, AcquireLimits, AcquiredRange, Delivery};
 use broker_metadata::client_quotas::Quota;
 use broker_metadata::view::TopicRef;
 use broker_server::namespaces::{self, Charges, Subject};
 use broker_server::net::outgoing::{self, Part};
-use broker_server::queue::fetch::{FetchRequest, Fetched, fetch};
-use broker_server::queue::sessions::{self, SessionUpdate, SessionView};
-use broker_server::queue::{self, AcquireLimits, AcquiredRange, Delivery};
 use broker_server::throttle;
 use broker_shard::PartitionId;
 use futures_util::future::join;
@@ -73,7 +73,7 @@ pub async fn handle(
     // The acknowledgements start first, because they can make records available.
     let (acknowledged, fetched) = join(
         acknowledgements.apply(context, request, &session, is_closed),
-        fetch(context, &caller, &session, &parameters),
+        fetch(&request.protocol.features, &caller, &session, &parameters),
     )
     .await;
 
@@ -140,6 +140,7 @@ async fn update_session(
     }
     let acknowledgements =
         Acknowledgements::parse(std::mem::take(&mut body.topics), body.is_renew_ack).await.without_empty();
+    let features = &request.protocol.features;
     let (caller, reach) = (request.caller(context), context.reach());
     let session = match body.share_session_epoch {
         OPENING_EPOCH if !acknowledgements.is_empty() => {
@@ -147,9 +148,9 @@ async fn update_session(
                 "a request that opens a share session cannot acknowledge records",
             ));
         }
-        OPENING_EPOCH => sessions::open(context, &caller, reach, &consumer, &update).await,
-        CLOSING_EPOCH => sessions::close(context, &caller, reach, consumer).await,
-        epoch => sessions::advance(context, &caller, reach, consumer, epoch, Some(update)).await,
+        OPENING_EPOCH => sessions::open(features, &caller, reach, &consumer, &update).await,
+        CLOSING_EPOCH => sessions::close(features, &caller, reach, consumer).await,
+        epoch => sessions::advance(features, &caller, reach, consumer, epoch, Some(update)).await,
     };
     Ok((session?, acknowledgements))
 }

@@ -1,6 +1,6 @@
 //! `ShareFetch` and `ShareAcknowledge`: the requests with which the members of a share group consume (KIP-932).
 //!
-//! [`broker_server::queue`] keeps the sessions, and acquires and acknowledges the records. As in Kafka, a
+//! [`broker_features::queue`] keeps the sessions, and acquires and acknowledges the records. As in Kafka, a
 //! request is not checked against the group's membership or assignment.
 
 pub mod acknowledge;
@@ -9,8 +9,8 @@ pub mod fetch;
 
 use std::collections::BTreeMap;
 
+use broker_features::queue::consumer::{self, Consumer};
 use broker_metadata::view::Access;
-use broker_server::queue::consumer::{self, Consumer};
 use broker_shard::PartitionId;
 use wire::kafka::share_fetch::{LeaderIdAndEpoch, NodeEndpoint, ShareTopic};
 use wire::kafka::{ErrorCode, Str, Uuid};

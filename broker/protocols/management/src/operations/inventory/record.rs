@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use broker_controller::command::CommandError;
+use broker_features::Features;
+use broker_features::record_features::query;
 use broker_filter::Filter;
 use broker_messaging::stats::gather;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueType};
@@ -11,7 +13,6 @@ use broker_metadata::view::{Operation, PartitionAccess, TopicRef};
 use broker_operations::inventory::{DescribeRecord, RecordState};
 use broker_server::context::Context;
 use broker_server::operations::{self, Caller, Reply};
-use broker_server::record_features::query;
 use broker_server::yielding;
 use broker_shard::PartitionId;
 use serde_derive::{Deserialize, Serialize};
@@ -86,7 +87,9 @@ async fn describe_on_leader(caller: Caller, DescribeOnLeader(request): DescribeO
     })
     .await;
     let id = PartitionId { topic: topic.id, index: access.index };
-    let describing = query::describe(&caller.context, id, request.offset, filters);
+    let features = Features::of(&caller.context)
+        .ok_or_else(|| CommandError::new(ErrorCode::BrokerNotAvailable, "The shard is stopping."))?;
+    let describing = query::describe(&features, id, request.offset, filters);
     let described = (reactor::timeout(RECORD_STATE_TIMEOUT, Box::pin(describing)).await)
         .unwrap_or(Err(ErrorCode::RequestTimedOut))
         .map_err(|code| CommandError::new(code, "The state of the record is unavailable."))?;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use broker_features::queue::metrics::pause;
 use broker_messaging::publish::rules;
 use broker_metrics::attention::{Backlog, Finding, Report, Subject, SubjectKind, Symptom};
 use broker_metrics::protocols::ClientProtocol;
-use broker_server::queue::metrics::pause;
 use wire::kafka::Uuid;
 
 use super::SessionCoordinator;
