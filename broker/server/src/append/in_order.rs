@@ -33,6 +33,49 @@ pub(super) struct BatchSource {
     pub(super) acks: Acks,
 }
 
+/// What is known about a batch whose sequence number the log cannot check.
+#[derive(Clone, Copy)]
+#[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
+struct UncheckedBatch {
+    /// Whether it follows a rejected batch of its producer.
+    follows_rejected: bool,
+    /// Whether its sequence number is 0.
+    is_first: bool,
+    /// Whether an earlier batch may be missing although no rejection is recorded.
+    may_have_gap: bool,
+    is_in_cluster: bool,
+    /// Whether its producer has had a rejection since the last leader change.
+    was_rejected: bool,
+}
+
+/// What happens to an [`UncheckedBatch`].
+#[derive(Debug, PartialEq, Eq)]
+enum Decision {
+    Append,
+    PredecessorRejected,
+    UnknownProducer,
+    /// The batch is rejected and recorded, so that the client resends from its first missing batch.
+    Resend,
+}
+
+impl UncheckedBatch {
+    fn decide(self) -> Decision {
+        if self.follows_rejected {
+            Decision::PredecessorRejected
+        } else if self.is_first || !self.may_have_gap {
+            Decision::Append
+        } else if !self.is_in_cluster {
+            Decision::UnknownProducer
+        } else if self.was_rejected {
+            Decision::Append
+        } else {
+            // `UNKNOWN_PRODUCER_ID` would also make librdkafka assign new sequence numbers. Instead, a cluster rejects
+            // the batch once per leader epoch.
+            Decision::Resend
+        }
+    }
+}
+
 /// Appends a batch, unless an earlier batch from its producer was rejected.
 pub(super) async fn append(
     context: &Rc<Context>,
@@ -64,22 +107,20 @@ pub(super) async fn append(
     if (may_have_gap || !rejected_batches.is_empty())
         && (options.allows_sequence_gap || !partition.log.has_producer(sequence.producer))
     {
-        if rejected_batches.blocks(stream_key, &sequence) {
-            return Err(predecessor_rejected(context));
-        }
-        let is_first = sequence.sequence == Sequence::ZERO;
-        if !is_first && (may_have_gap || rejected_batches.has_evicted(source.client_key)) {
-            if context.replica_manager.is_none() {
-                return Err(AppendError::UnknownProducer);
-            }
-            // `UNKNOWN_PRODUCER_ID` would also make librdkafka assign new sequence numbers. Instead, reject
-            // the batch once per leader epoch, so that the client resends from its first missing batch.
-            if !rejected_batches.contains(stream_key, &sequence, partition.leadership_changed()) {
-                rejected_batches.record(
-                    stream_key,
-                    sequence,
-                    (ErrorCode::NotLeaderOrFollower, source.oversize_policy),
-                );
+        let unchecked = UncheckedBatch {
+            follows_rejected: rejected_batches.blocks(stream_key, &sequence),
+            is_first: sequence.sequence == Sequence::ZERO,
+            may_have_gap: may_have_gap || rejected_batches.has_evicted(source.client_key),
+            is_in_cluster: context.replica_manager.is_some(),
+            was_rejected: rejected_batches.contains(stream_key, &sequence, partition.leadership_changed()),
+        };
+        match unchecked.decide() {
+            Decision::Append => {}
+            Decision::PredecessorRejected => return Err(predecessor_rejected(context)),
+            Decision::UnknownProducer => return Err(AppendError::UnknownProducer),
+            Decision::Resend => {
+                let cause = (ErrorCode::NotLeaderOrFollower, source.oversize_policy);
+                rejected_batches.record(stream_key, sequence, cause);
                 return Err(AppendError::NotLeader);
             }
         }
@@ -163,5 +204,39 @@ pub(super) fn record_missing_partition(context: &Context, source: BatchSource, b
     if let Some(sequence) = BatchSequence::from_header(&batch.original_header) {
         let cause = (ErrorCode::NotLeaderOrFollower, source.oversize_policy);
         context.shard.rejected_batches.record((source.client_key, source.stream), sequence, cause);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const AFTER_GAP: UncheckedBatch = UncheckedBatch {
+        follows_rejected: false,
+        is_first: false,
+        may_have_gap: true,
+        is_in_cluster: true,
+        was_rejected: false,
+    };
+
+    #[test]
+    fn batch_never_overtakes_a_rejected_one() {
+        let batch = UncheckedBatch { follows_rejected: true, was_rejected: true, ..AFTER_GAP };
+        assert_eq!(batch.decide(), Decision::PredecessorRejected);
+        assert_eq!(UncheckedBatch { may_have_gap: false, ..batch }.decide(), Decision::PredecessorRejected);
+    }
+
+    #[test]
+    fn batch_without_a_possible_gap_is_appended() {
+        assert_eq!(UncheckedBatch { is_first: true, ..AFTER_GAP }.decide(), Decision::Append);
+        assert_eq!(UncheckedBatch { may_have_gap: false, ..AFTER_GAP }.decide(), Decision::Append);
+    }
+
+    #[test]
+    fn possible_gap_is_rejected_once_in_a_cluster_and_always_on_a_standalone_node() {
+        let resent = UncheckedBatch { was_rejected: true, ..AFTER_GAP };
+        assert_eq!(AFTER_GAP.decide(), Decision::Resend);
+        assert_eq!(resent.decide(), Decision::Append);
+        assert_eq!(UncheckedBatch { is_in_cluster: false, ..resent }.decide(), Decision::UnknownProducer);
     }
 }
