@@ -55,6 +55,21 @@ struct Share {
     newest: (ShardSlot, usize),
 }
 
+/// How well a shard suits a new replica. The lowest rank wins, and the fields are compared from top to bottom.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// Whether the replica should follow its leader, and this is not the leader's shard.
+    fails_to_follow: bool,
+    /// The topic's replicas on the shard's disk.
+    replicas_on_disk: usize,
+    /// The topic's replicas on the shard.
+    replicas_on_shard: usize,
+    /// Whether this is not the leader's shard.
+    is_apart: bool,
+    load: u32,
+    next_slot: ShardSlot,
+}
+
 impl MetadataImage {
     /// Returns whether a topic's replicas on `node` could ever move between shards.
     pub fn is_movable(&self, topic: &Topic, node: NodeId) -> bool {
@@ -135,8 +150,15 @@ impl<'a> Packer<'a> {
         let ranked = shards.iter().enumerate().filter_map(|(shard, candidate)| {
             let ((on_disk, used), share) = (by_disk[shard % disk_count], shares.get(&shard));
             let is_allowed = disks.is_online(candidate.next) && (share.is_some() || used < width);
-            let (on_shard, is_apart) = (share.map_or(0, |share| share.replicas), aligned != Some(shard));
-            let rank = (follows && is_apart, on_disk, on_shard, is_apart, candidate.load, candidate.next);
+            let is_apart = aligned != Some(shard);
+            let rank = Rank {
+                fails_to_follow: follows && is_apart,
+                replicas_on_disk: on_disk,
+                replicas_on_shard: share.map_or(0, |share| share.replicas),
+                is_apart,
+                load: candidate.load,
+                next_slot: candidate.next,
+            };
             is_allowed.then_some((rank, shard))
         });
         let best = || ranked.min().map_or(0, |(_, shard)| shard);
