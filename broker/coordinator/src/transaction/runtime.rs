@@ -48,6 +48,34 @@ pub(super) struct TransactionEntry {
     pub(super) client_key: ClientKey,
 }
 
+/// The fractions of `transactions.bytes` at which a request is rejected, and those that count as low usage, in bytes.
+struct MemoryLevels {
+    /// The usage up to which any client may create an ID.
+    new_ids: usize,
+    /// The usage up to which a client ID that holds at most `tiny_share` may create one.
+    tiny_clients: usize,
+    /// The usage up to which any existing ID may grow.
+    existing_ids: usize,
+    /// The usage up to which an address that holds at most `small_share` may do both.
+    small_addresses: usize,
+    small_share: usize,
+    /// An address that holds at most this much may use the whole budget.
+    tiny_share: usize,
+}
+
+impl MemoryLevels {
+    fn of(limit: usize) -> Self {
+        Self {
+            new_ids: limit / 4 * 3,
+            tiny_clients: limit / 16 * 13,
+            existing_ids: limit / 8 * 7,
+            small_addresses: limit / 16 * 15,
+            small_share: limit / 16,
+            tiny_share: limit / 256,
+        }
+    }
+}
+
 impl TransactionRuntime {
     pub(super) fn new(log: CoordinatorLog, shared: Rc<Shared>) -> Rc<Self> {
         Rc::new(Self {
@@ -287,8 +315,8 @@ impl TransactionRuntime {
     /// The last quarter of the budget is reserved for existing IDs. Half of that is reserved for addresses
     /// with low usage, and the lower the usage, the more is available. Loaded entries have no known client
     /// and do not count against those addresses. A client ID with low usage may create IDs for a little longer
-    /// than the others at its address, so that one application does not block a fleet behind NAT. A loaded entry moves to the requester if the requester has
-    /// capacity for all of it.
+    /// than the others at its address, so that one application does not block a fleet behind NAT. A loaded
+    /// entry moves to the requester if the requester has capacity for all of it.
     fn check_memory(
         &self,
         id: &Str,
@@ -296,21 +324,22 @@ impl TransactionRuntime {
         requester: ClientKey,
     ) -> Result<ClientKey, ErrorCode> {
         let (memory, limit) = (&self.shared.memory, self.shared.memory.limit());
+        let levels = MemoryLevels::of(limit);
         let (total, loaded) = (id.len() + next.bytes(), memory.held_by_address(ClientKey::UNKNOWN));
         let entry =
             self.entries.borrow().get(id).map(|entry| (entry.client_key, id.len() + entry.state.bytes()));
         let (client_key, extra_bytes, threshold) = match entry {
             Some((client_key, bytes)) if client_key == ClientKey::UNKNOWN => {
-                (requester, total, limit / 8 * 7 + bytes)
+                (requester, total, levels.existing_ids + bytes)
             }
-            Some((client_key, bytes)) => (client_key, total.saturating_sub(bytes), limit / 8 * 7),
-            None => (requester, total, limit / 4 * 3),
+            Some((client_key, bytes)) => (client_key, total.saturating_sub(bytes), levels.existing_ids),
+            None => (requester, total, levels.new_ids),
         };
         let threshold = match memory.held_by_address(client_key) + extra_bytes {
-            held if held <= limit / 256 => limit + loaded,
-            held if held <= limit / 16 => limit / 16 * 15 + loaded,
-            _ if memory.held_by_client(client_key) + extra_bytes <= limit / 256 => {
-                threshold.max(limit / 16 * 13)
+            held if held <= levels.tiny_share => limit + loaded,
+            held if held <= levels.small_share => levels.small_addresses + loaded,
+            _ if memory.held_by_client(client_key) + extra_bytes <= levels.tiny_share => {
+                threshold.max(levels.tiny_clients)
             }
             _ => threshold,
         };
