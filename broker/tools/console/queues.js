@@ -174,7 +174,13 @@ function queue(group, requestedTab) {
   );
   const [summary, problems, tab] = [tiles(), problemsPanel(), createTab(group)];
   async function refresh(read) {
-    const [description] = await read(command("queue describe", [group], "--protocol", "kafka", "--history"));
+    const describe = (...options) => read(command("queue describe", [group], "--protocol", ...options));
+    const [description] = await describe("kafka", "--history").catch(async (error) => {
+      // A trace reports RocketMQ's POP consumers as a share group, but their page is that of their consumer group.
+      await describe("rocketmq").catch(() => Promise.reject(error));
+      return [];
+    });
+    if (!description) return location.replace(route("groups", group));
     const [total, waiting] = [(key) => count(description[key]), description.dead_letters_waiting];
     summary.show({
       Ready: total("ready"),
