@@ -88,7 +88,8 @@ class Visitor:
                 proxy.kill()
 
     def amqp(self):
-        parameters = pika.ConnectionParameters("127.0.0.1", self.node.amqp_port, "/", pika.PlainCredentials(*self.login))
+        credentials = pika.PlainCredentials(*self.login)
+        parameters = pika.ConnectionParameters("127.0.0.1", self.node.amqp_port, "/", credentials)
         with contextlib.suppress(pika.exceptions.AMQPError), pika.BlockingConnection(parameters) as connection:
             return bool(connection.channel().queue_declare("jobs", passive=True))
         return False
@@ -155,9 +156,10 @@ class Protection(unittest.TestCase):
 
     def configure(self, node, setup):
         node.kafka_listeners = setup.kafka
-        node.kafka_ports = dict(zip(setup.kafka, (node.port, node.second_port)))
+        node.kafka_ports = dict(zip(setup.kafka, (node.port, node.second_port), strict=False))
         others = (node.amqp_port, node.management_port, node.mqtt_port, node.stomp_port, node.rocketmq_port)
-        ports = node.kafka_ports | dict(zip(OTHER_PROTOCOLS, others if setup.has_other_protocols else ()))
+        other_ports = dict(zip(OTHER_PROTOCOLS, others, strict=True))
+        ports = node.kafka_ports | (other_ports if setup.has_other_protocols else {})
         advertised = [name for name in ports if name in setup.kafka or name == "ROCKETMQ"]
         node.settings = node.base_settings | AUTHORIZERS[setup.authorizer]
         node.settings |= {
@@ -191,8 +193,7 @@ class Protection(unittest.TestCase):
         self.addCleanup(stranger.kill)
         stranger.settings["cluster"] = f"{cluster.address},{stranger.address}"
         stranger.spawn()
-        is_decided = lambda: stranger.is_ready() or "has cluster.secret.file" in stranger.log_text()
-        eventually(is_decided, stranger.log_tail)
+        eventually(lambda: stranger.is_ready() or "has cluster.secret.file" in stranger.log_text(), stranger.log_tail)
         self.assertFalse(stranger.is_ready(), f"a node without credentials has joined {setup}")
         stranger.kill()
 
@@ -259,16 +260,21 @@ class Protection(unittest.TestCase):
         node.settings |= {"listeners": f"PLAINTEXT://{node.address},{remote}", "unrestricted.access": "loopback"}
         node.start()
         cluster.cli("user", "grant", "nobody", "read,manage", "--queue", "mine")
-        parameters = pika.ConnectionParameters("127.0.0.1", node.amqp_port, "/", pika.PlainCredentials("nobody", PASSWORD))
+        credentials = pika.PlainCredentials("nobody", PASSWORD)
+        parameters = pika.ConnectionParameters("127.0.0.1", node.amqp_port, "/", credentials)
         with pika.BlockingConnection(parameters) as connection:
-            declare = lambda: connection.channel().queue_declare("mine", durable=True, arguments={"x-source": "payroll"})
+
+            def declare():
+                return connection.channel().queue_declare("mine", durable=True, arguments={"x-source": "payroll"})
+
             self.assertRaisesRegex(pika.exceptions.ChannelClosedByBroker, "ACCESS_REFUSED", declare)
             cluster.cli("user", "grant", "nobody", "read", "--topic", "payroll")
             declare()
         cluster.cli("user", "grant", "admin", "--tag", "administrator")
         call = {"words": ["topic", "list"], "login": {"mechanism": "PLAIN", "user": "admin", "password": PASSWORD}}
         url, headers = f"http://127.0.0.1:{node.management_port}/console/call", {"Content-Type": "application/json"}
-        with urllib.request.urlopen(urllib.request.Request(url, json.dumps(call).encode(), headers), timeout=TIMEOUT) as page:
+        request = urllib.request.Request(url, json.dumps(call).encode(), headers)
+        with urllib.request.urlopen(request, timeout=TIMEOUT) as page:
             self.assertIn(b"payroll", page.read())
 
     def test_proxy_on_the_network_does_not_expose_a_local_broker(self):
