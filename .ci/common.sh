@@ -58,9 +58,9 @@ install_base_tools() {
     uname -sr
 }
 
-# Builds the release binary, and makes the suites that follow use it.
+# use_release [CARGO_OPTION...]: builds the release binary, and makes the suites that follow use it.
 use_release() {
-    cargo build --locked --quiet --release
+    cargo build --locked --quiet --release "$@"
     export CORELANE_BIN=$CARGO_TARGET_DIR/release/corelane
 }
 
