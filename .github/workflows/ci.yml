@@ -22,24 +22,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: actions/setup-java@v5
-        with:
-          distribution: temurin
-          java-version: "17"
-      - uses: actions/setup-go@v6
-        with:
-          go-version: stable
-          cache: false
-      - uses: actions/setup-python@v6
-        with:
-          python-version: "3.11"
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          init-shell: none
-      - name: Install Rust
-        run: |
-          rustup toolchain install 1.95 --profile minimal --component clippy,rustfmt
-          rustup default 1.95
+      - uses: ./.github/actions/toolchains
       # The power cut tests need root for their loop devices.
       - name: Run the checks
         run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run
