@@ -1,28 +1,11 @@
-//! Runs the `corelane disks` commands that work on the files of a stopped node, and prints their outcome.
-
-use std::io::Write as _;
-use std::process::ExitCode;
+//! Runs the `corelane disks` commands that work on the files of a stopped node.
 
 use broker_cli::args::disks::LocalDisksCommand;
 use broker_client::output::format_size;
 use broker_node::serve::disks;
-use serde_json::json;
 
-pub(crate) fn run(command: LocalDisksCommand, is_json: bool) -> ExitCode {
-    match execute(command) {
-        Ok(message) => {
-            let text = if is_json { json!({ "message": message }).to_string() } else { message };
-            let _ = writeln!(std::io::stdout(), "{text}");
-            ExitCode::SUCCESS
-        }
-        Err(reason) => {
-            broker_node::serve::print_stderr(&reason);
-            ExitCode::FAILURE
-        }
-    }
-}
-
-fn execute(command: LocalDisksCommand) -> Result<String, String> {
+/// Returns the message to print.
+pub(crate) fn run(command: LocalDisksCommand) -> Result<String, String> {
     let (LocalDisksCommand::Rebalance { node, .. } | LocalDisksCommand::Replace { node, .. }) = &command;
     let config = disks::prepare(&node.sources())?;
     match command {

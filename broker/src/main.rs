@@ -3,7 +3,9 @@
 
 mod console_files;
 mod disks;
+mod upgrade;
 
+use std::io::Write as _;
 use std::process::ExitCode;
 
 use broker_cli::args::disks::DisksCommand;
@@ -11,6 +13,7 @@ use broker_cli::args::{Args, Command, compat};
 use broker_client::output::OutputFormat;
 use broker_node::serve;
 use clap::Parser as _;
+use serde_json::json;
 
 fn main() -> ExitCode {
     let Args { command, serve, json } = Args::parse_from(compat::normalize(std::env::args_os()));
@@ -28,7 +31,23 @@ fn main() -> ExitCode {
             let run = if serve.check { serve::check } else { serve::run };
             run(&serve.sources(), broker_bucket_stores::open)
         }
-        Command::Disks(DisksCommand::Local(command)) => disks::run(command, json),
+        Command::Disks(DisksCommand::Local(command)) => report(disks::run(command), json),
+        Command::Upgrade { dry_run, node } => report(upgrade::run(&node, dry_run), json),
         command => broker_cli::run(&command, if json { OutputFormat::Json } else { OutputFormat::Text }),
+    }
+}
+
+/// Prints the outcome of a command that works on the files of a stopped node.
+fn report(outcome: Result<String, String>, is_json: bool) -> ExitCode {
+    match outcome {
+        Ok(message) => {
+            let text = if is_json { json!({ "message": message }).to_string() } else { message };
+            let _ = writeln!(std::io::stdout(), "{text}");
+            ExitCode::SUCCESS
+        }
+        Err(reason) => {
+            serve::print_stderr(&reason);
+            ExitCode::FAILURE
+        }
     }
 }

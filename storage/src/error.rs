@@ -8,7 +8,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use crate::format::explain_incompatible_format;
+use crate::format::{UPGRADE_MARK, explain_incompatible_format};
 use crate::types::{LogId, Offset, ProducerEpoch, Sequence};
 
 /// The process (`EMFILE`) or the system (`ENFILE`) is out of file descriptors. Neither has an
@@ -290,6 +290,9 @@ fn explain_unknown_format(found: &str) -> String {
         return "is missing or empty: the directory is a backup (restore it with `corelane backup restore`), \
                 an incomplete restore or copy, or was written by another program"
             .to_owned();
+    }
+    if found.starts_with(UPGRADE_MARK) {
+        return "shows that `corelane upgrade` was interrupted; run it again".to_owned();
     }
     format!("contains {found:?}: the file is corrupt, or was written by another program")
 }

@@ -7,6 +7,9 @@
 /// The version of the data format that this build reads and writes.
 pub const FORMAT_VERSION: u32 = 7;
 
+/// Takes the place of the version line while `corelane upgrade` installs its files, so that no build opens them.
+pub const UPGRADE_MARK: &str = "corelane upgrade is unfinished";
+
 const VERSION_PREFIX: &str = "corelane ";
 
 /// Explains why data with a `version` other than [`FORMAT_VERSION`] is refused, and what to do. The text follows
@@ -18,10 +21,24 @@ pub fn explain_incompatible_format(version: u32) -> String {
              {FORMAT_VERSION}; use the newer version"
         );
     }
+    let remedy = match version {
+        // This is also the number in every cluster backup of format 2.
+        1 => {
+            "start and stop build b8b00ef0 on the data, after restoring it with that build if it is a backup, then \
+              run `corelane upgrade --data DIR`"
+        }
+        2 => {
+            "stop that build cleanly, then run `corelane upgrade --data DIR`. If this is a backup, first restore it \
+              with build b8b00ef0, and start and stop that"
+        }
+        _ => {
+            "run the old build on the data, and copy it to a new cluster with a link, then `corelane backup export` \
+              and `import`, then `corelane amqp shovel`"
+        }
+    };
     format!(
         "has format {version} from a development build before 0.1.0, but this version reads only format \
-         {FORMAT_VERSION}; run the old build on the data, and copy it to a new cluster with a link, then \
-         `corelane backup export` and `import`, then `corelane amqp shovel`"
+         {FORMAT_VERSION}; {remedy}"
     )
 }
 

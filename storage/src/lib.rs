@@ -148,7 +148,7 @@ pub use dir_listing::SharedDirListing;
 pub use disk_claims::DiskClaims;
 pub use disks::{Disk, DiskStatus, Disks, RebalanceReport, inspect_disks, prepare_replacement, rebalance};
 pub use error::{ReadError, StageError, StorageError, is_data_loss};
-pub use format::{FORMAT_VERSION, explain_incompatible_format};
+pub use format::{FORMAT_VERSION, UPGRADE_MARK, explain_incompatible_format};
 pub use freeze::{FrozenStore, RingFileExtent};
 pub use handover::startup::LogExchange;
 pub use handover::{HandoverError, ReleaseGuard, ReleasedLog};

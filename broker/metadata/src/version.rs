@@ -122,8 +122,8 @@ pub fn unsupported_version_message(cluster: u8, newest: u8) -> String {
     if newest < OLDEST {
         return format!(
             "a node with cluster version {newest} is a development build before 0.1.0, and cannot share a cluster with \
-             a release; with that build running, move its data with a link, then `corelane backup export` and `import`, \
-             then `corelane amqp shovel`"
+             a release; if it is b8b00ef0, stop all nodes and run `corelane upgrade` on each, or else move the data with a \
+             link, `corelane backup export` and `import`, and `corelane amqp shovel`"
         );
     }
     format!(

@@ -13,6 +13,7 @@
 mod cluster;
 mod handshake;
 mod refusals;
+mod upgrade;
 
 use std::fs;
 use std::path::Path;

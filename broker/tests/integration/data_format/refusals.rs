@@ -31,7 +31,11 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Option<(SystemTime, Vec<u8>)>> {
 
 /// Asserts that `attempt` fails with all of `expected`, and leaves everything below `root` as it was.
 #[track_caller]
-fn assert_refused(root: &Path, expected: &[&str], attempt: impl FnOnce() -> Result<String, String>) {
+pub(super) fn assert_refused(
+    root: &Path,
+    expected: &[&str],
+    attempt: impl FnOnce() -> Result<String, String>,
+) {
     let before = contents(root);
     let error = attempt().unwrap_err();
     assert!(expected.iter().all(|text| error.contains(text)), "{error}");
@@ -40,7 +44,7 @@ fn assert_refused(root: &Path, expected: &[&str], attempt: impl FnOnce() -> Resu
 
 /// Asserts that both `corelane serve` and `corelane serve --check` refuse to use `data`.
 #[track_caller]
-fn assert_start_refused(root: &Path, expected: &[&str], data: &Path, settings: &[&str]) {
+pub(super) fn assert_start_refused(root: &Path, expected: &[&str], data: &Path, settings: &[&str]) {
     for flag in [None, Some("--check")] {
         assert_refused(root, expected, || {
             let mut command = serve_command(data, &[&["storage.volatile=true"], settings].concat());
@@ -115,7 +119,7 @@ fn commit_log_directory_is_refused_even_with_a_new_data_directory() {
     }
     // In format 2, this file has no version.
     fs::write(owner, "commit logs of the data folder /data\nid 0f\nits 1 2\nown 3 4\n").unwrap();
-    assert_start_refused(root, WAY_OUT, &root.join("new"), &[&setting]);
+    assert_start_refused(root, &["format 2", "corelane upgrade"], &root.join("new"), &[&setting]);
 }
 
 #[test]

@@ -372,8 +372,9 @@ impl Process {
         set("storage.volatile=true".to_owned());
         // Use an ephemeral port, because many brokers run concurrently.
         set("admin.listener=127.0.0.1:0".to_owned());
-        let is_packed = std::env::var("PLACEMENT").is_ok_and(|placement| placement == "packed");
-        set(format!("auto.shard.balance.enable={is_packed}"));
+        if !std::env::var("PLACEMENT").is_ok_and(|placement| placement == "packed") {
+            set("auto.shard.balance.enable=false".to_owned());
+        }
         self.settings.iter().cloned().for_each(set);
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
         self.child = Some(KillOnDrop(command.spawn().expect("failed to spawn the broker")));

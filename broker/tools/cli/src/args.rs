@@ -135,6 +135,16 @@ pub enum Command {
     /// List, add, remove and replace the disks of nodes
     #[command(subcommand)]
     Disks(disks::DisksCommand),
+    /// Convert the data of a stopped node from the format of build b8b00ef0
+    #[command(after_help = "Example:\n  corelane upgrade --data /var/lib/corelane")]
+    Upgrade {
+        /// Only check that the data can be converted
+        #[arg(long)]
+        dry_run: bool,
+        /// The node's configuration.
+        #[command(flatten)]
+        node: disks::NodeArgs,
+    },
     /// Manage users, their passwords and their rights in all protocols
     User(CommandGroup<UserCommand>),
     /// Manage access control lists (ACLs)
@@ -205,6 +215,7 @@ impl Command {
             | Self::Http(_)
             | Self::Context(_)
             | Self::Disks(disks::DisksCommand::Local(_))
+            | Self::Upgrade { .. }
             | Self::Version
             | Self::Completions { .. }
             | Self::Man { .. }

@@ -162,6 +162,7 @@ fn is_allowed_in_console(command: &Command) -> bool {
             | UserCommand::Delete(_) => true,
         },
         C::Serve(_)
+        | C::Upgrade { .. }
         | C::Health(_)
         | C::Http(_)
         | C::Context(_)

@@ -77,7 +77,7 @@ pub fn run(command: &Command, format: OutputFormat) -> ExitCode {
 fn execute(command: &Command) -> Result<(), CliError> {
     match command {
         // The binary runs these itself.
-        Command::Serve(_) | Command::Disks(DisksCommand::Local(_)) => Ok(()),
+        Command::Serve(_) | Command::Disks(DisksCommand::Local(_)) | Command::Upgrade { .. } => Ok(()),
         Command::Disks(DisksCommand::List(_)) => disks::list(),
         Command::Topic(args) => topic::run(&args.verb),
         Command::Group(args) => group::run(&args.verb),

@@ -1,0 +1,25 @@
+//! Reads and writes rkyv archives.
+
+use rkyv::api::high::{HighDeserializer, HighSerializer, HighValidator};
+use rkyv::bytecheck::CheckBytes;
+use rkyv::rancor::{Failure, Panic};
+use rkyv::ser::allocator::ArenaHandle;
+use rkyv::util::AlignedVec;
+use rkyv::{Archive, Deserialize, Serialize};
+
+/// Returns the value in an archive, unless that is invalid.
+pub(crate) fn decode<T: Archive>(bytes: &[u8]) -> Option<T>
+where
+    T::Archived: for<'a> CheckBytes<HighValidator<'a, Failure>> + Deserialize<T, HighDeserializer<Failure>>,
+{
+    let mut aligned = AlignedVec::<16>::with_capacity(bytes.len());
+    aligned.extend_from_slice(bytes);
+    rkyv::from_bytes::<T, Failure>(&aligned).ok()
+}
+
+pub(crate) fn encode(
+    value: &impl for<'a> Serialize<HighSerializer<AlignedVec, ArenaHandle<'a>, Panic>>,
+) -> Vec<u8> {
+    let Ok(bytes) = rkyv::to_bytes::<Panic>(value);
+    bytes.into_vec()
+}
