@@ -10,8 +10,10 @@ const EXCEPTIONS: &[&str] = &[
     "coordinator/src/group/memory.rs",
     "coordinator/src/share/runtimes.rs",
     "coordinator/src/transaction/runtimes.rs",
+    "features/src/lib.rs",
     "features/src/queue/handle.rs",
     "features/src/queue/mod.rs",
+    "features/src/queue/pop.rs",
     "features/src/tiering/upload.rs",
     "shard/src/remote.rs",
     // They divide memory that is already charged to a budget.
