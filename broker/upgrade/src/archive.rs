@@ -1,4 +1,4 @@
-//! Reads and writes rkyv archives.
+//! Reads and writes rkyv archives, and the integers in the headers around them.
 
 use rkyv::api::high::{HighDeserializer, HighSerializer, HighValidator};
 use rkyv::bytecheck::CheckBytes;
@@ -22,4 +22,14 @@ pub(crate) fn encode(
 ) -> Vec<u8> {
     let Ok(bytes) = rkyv::to_bytes::<Panic>(value);
     bytes.into_vec()
+}
+
+/// Reads a little-endian integer.
+pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
+    u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
+}
+
+/// Reads a little-endian integer.
+pub(crate) fn u64_at(bytes: &[u8], at: usize) -> u64 {
+    u64::from(u32_at(bytes, at)) | u64::from(u32_at(bytes, at + 4)) << 32
 }

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use crate::archive;
+use crate::archive::{self, u32_at, u64_at};
 use crate::error::{Result, UpgradeError};
 use crate::mqtt::LogFormat;
 use crate::staging::Staging;
@@ -319,14 +319,4 @@ fn first_frame(bytes: &[u8]) -> Option<&[u8]> {
         bytes.get(..HEADER_BYTES).filter(|it| it.starts_with(MAGIC) && u32_at(it, 8) == OLD_VERSION)?;
     let frame = bytes.get(..usize::try_from(u64_at(header, 40)).ok()?.checked_add(HEADER_BYTES)?)?;
     (crc32c::crc32c(&frame[16..]) == u32_at(header, 12)).then_some(frame)
-}
-
-/// Reads a little-endian integer.
-pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
-}
-
-/// Reads a little-endian integer.
-pub(crate) fn u64_at(bytes: &[u8], at: usize) -> u64 {
-    u64::from(u32_at(bytes, at)) | u64::from(u32_at(bytes, at + 4)) << 32
 }

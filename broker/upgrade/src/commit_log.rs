@@ -7,9 +7,11 @@ use std::fs::File;
 use std::io::{BufReader, ErrorKind, Read as _};
 use std::path::Path;
 
-use crate::checkpoint::{Checkpoint, u32_at, u64_at};
+use crate::archive::{u32_at, u64_at};
+use crate::checkpoint::Checkpoint;
+use crate::dirs::{file_name, has_extension, list};
 use crate::error::{Result, UpgradeError};
-use crate::staging::{Staging, file_name, has_extension, list};
+use crate::staging::Staging;
 
 /// Every commit starts at a multiple of this size.
 const BLOCK_BYTES: usize = 4096;

@@ -28,6 +28,7 @@
 mod archive;
 mod checkpoint;
 mod commit_log;
+mod dirs;
 mod error;
 mod metadata;
 mod mqtt;
@@ -38,21 +39,12 @@ mod staging;
 mod tests;
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 
+pub use dirs::NodeDirs;
 use error::Result;
 pub use error::UpgradeError;
 use node_files::{Progress, read_progress};
 use staging::Staging;
-
-/// The directories of a node.
-#[derive(Debug, Clone)]
-pub struct NodeDirs {
-    /// The directories in `log.dirs`, in that order. There is at least one.
-    pub data: Vec<PathBuf>,
-    /// The directory `commit.log.dir`, if it is not the data directory.
-    pub commit_logs: Option<PathBuf>,
-}
 
 /// What an upgrade has found.
 #[derive(Debug, PartialEq, Eq)]
@@ -71,7 +63,7 @@ pub fn check(dirs: &NodeDirs) -> Result<Outcome> {
     let _locks = node_files::lock(dirs, false)?;
     Ok(match read_progress(dirs)? {
         Progress::Current => Outcome::Current,
-        Progress::NotStarted => Outcome::Converted { warnings: convert(dirs, &mut Staging::dry_run())? },
+        Progress::NotStarted => Outcome::Converted { warnings: convert(dirs, &Staging::dry_run())? },
         Progress::Marked => Outcome::Converted { warnings: BTreeSet::new() },
     })
 }
@@ -86,7 +78,7 @@ pub fn upgrade(dirs: &NodeDirs, before_change: &dyn Fn()) -> Result<Outcome> {
         return Ok(Outcome::Current);
     }
     let _locks = node_files::lock(dirs, true)?;
-    let mut staging = Staging::new(before_change);
+    let staging = Staging::new(before_change);
     let mut warnings = BTreeSet::new();
     match read_progress(dirs)? {
         Progress::Current => return Ok(Outcome::Current),
@@ -94,7 +86,7 @@ pub fn upgrade(dirs: &NodeDirs, before_change: &dyn Fn()) -> Result<Outcome> {
         Progress::NotStarted => {
             // The old build may have run since an earlier attempt.
             staging.discard(dirs)?;
-            warnings = convert(dirs, &mut staging).inspect_err(|_| _ = staging.discard(dirs))?;
+            warnings = convert(dirs, &staging).inspect_err(|_| _ = staging.discard(dirs))?;
             node_files::set_mark(dirs, &staging)?;
         }
     }
@@ -104,7 +96,7 @@ pub fn upgrade(dirs: &NodeDirs, before_change: &dyn Fn()) -> Result<Outcome> {
 }
 
 /// Stages every file but the first directory's `format`, and returns the warnings.
-fn convert(dirs: &NodeDirs, staging: &mut Staging<'_>) -> Result<BTreeSet<String>> {
+fn convert(dirs: &NodeDirs, staging: &Staging<'_>) -> Result<BTreeSet<String>> {
     node_files::convert(dirs, staging)?;
     let summary = metadata::convert(&dirs.data[0].join("metadata"), staging)?;
     for dir in &dirs.data {

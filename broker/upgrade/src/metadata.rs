@@ -18,8 +18,9 @@ use broker_metadata::records::messaging::MessagingRecord;
 use broker_metadata::records::{Record, TopicIdBytes, encode};
 use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
 
+use crate::dirs::{has_extension, list};
 use crate::error::{Result, UpgradeError};
-use crate::staging::{Staging, has_extension, list};
+use crate::staging::Staging;
 use records::{NO_OP, OldRecord};
 
 /// The cluster version of b8b00ef0.
@@ -34,7 +35,8 @@ pub(crate) struct Summary {
     /// The number of partitions of `__mqtt_sessions`.
     pub(crate) session_partitions: i32,
     sessions_topic: Option<TopicIdBytes>,
-    cluster_version: u8,
+    /// The cluster version that the old build has reached.
+    reached_version: u8,
     last_node: Option<i32>,
     has_backup_operation: bool,
     /// The virtual hosts and names of the policies whose patterns b8b00ef0 could not evaluate.
@@ -54,11 +56,11 @@ pub(crate) fn convert(dir: &Path, staging: &Staging<'_>) -> Result<Summary> {
     for path in snapshot.into_iter().chain([log]) {
         summary.convert_file(path, staging)?;
     }
-    let reason = if summary.cluster_version != OLD_CLUSTER_VERSION {
+    let reason = if summary.reached_version != OLD_CLUSTER_VERSION {
         format!(
             "has cluster version {}: run build b8b00ef0 on all nodes, without cluster.version.max, until the version is \
              {OLD_CLUSTER_VERSION}",
-            summary.cluster_version
+            summary.reached_version
         )
     } else if summary.has_backup_operation {
         "has an unfinished backup operation: let build b8b00ef0 finish or cancel it".to_owned()
@@ -105,7 +107,7 @@ impl Summary {
             let mut records = Vec::new();
             for record in records::decode(batch)? {
                 if let OldRecord::Version { version } = record {
-                    self.cluster_version = self.cluster_version.max(version);
+                    self.reached_version = self.reached_version.max(version);
                 }
                 let mut record = record.convert(self.last_node)?;
                 self.adapt(&mut record)?;

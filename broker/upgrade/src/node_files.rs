@@ -7,9 +7,9 @@ use std::path::Path;
 
 use storage::{FORMAT_VERSION, UPGRADE_MARK, explain_incompatible_format};
 
-use crate::NodeDirs;
+use crate::dirs::{NodeDirs, file_name, list};
 use crate::error::{Result, UpgradeError};
-use crate::staging::{Staging, create_like, file_name, list};
+use crate::staging::{Staging, create_like};
 
 const OLD_VERSION: u32 = 2;
 const NEW_VERSION: u32 = 7;

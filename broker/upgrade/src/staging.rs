@@ -8,7 +8,7 @@ use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
-use crate::NodeDirs;
+use crate::dirs::{NodeDirs, file_name, has_extension, list};
 use crate::error::{Result, UpgradeError};
 use crate::mqtt::LogFormat;
 
@@ -138,29 +138,6 @@ pub(crate) fn create_like(path: &Path, model: &Path) -> Result<File> {
         Ok(file)
     };
     create().map_err(UpgradeError::io(path))
-}
-
-/// Returns the paths in a directory in the order of their names, or none if the directory does not exist.
-pub(crate) fn list(dir: &Path) -> Result<Vec<PathBuf>> {
-    let entries = match fs::read_dir(dir) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries.map_err(UpgradeError::io(dir))?,
-    };
-    let mut paths = Vec::new();
-    for entry in entries {
-        paths.push(entry.map_err(UpgradeError::io(dir))?.path());
-    }
-    paths.sort_unstable();
-    Ok(paths)
-}
-
-/// Returns the last component of a path, or an empty string if that is not UTF-8.
-pub(crate) fn file_name(path: &Path) -> &str {
-    path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
-}
-
-pub(crate) fn has_extension(path: &Path, extension: &str) -> bool {
-    path.extension().is_some_and(|found| found == extension)
 }
 
 /// Returns the directories in which files may be staged.

@@ -10,8 +10,9 @@ use storage::{Catalog, DirectIo, LogConfig, LogSpec, Store, StoreOptions};
 use wire::kafka::record_batch::BatchHeader;
 
 use crate::checkpoint::{self, Log};
+use crate::dirs::{has_extension, list};
 use crate::mqtt::{Converter, LogFormat};
-use crate::staging::{Staging, has_extension, list};
+use crate::staging::Staging;
 use crate::{NodeDirs, segments};
 
 const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/fixtures/format-2.tar.gz");

@@ -44,11 +44,18 @@ const CLUSTER: [Layout; 3] = [
     Layout { data: &["3"], commit_logs: None, cores: 1 },
 ];
 
-/// Records the fixture. Build b8b00ef0, and run:
-/// `CORELANE_BIN=PATH PLACEMENT=packed cargo test --workspace --test integration record_format_2 -- --ignored`
+/// The fixture was recorded with the binary of b8b00ef0 in `CORELANE_BIN`, by:
+/// `UPDATE_GOLDEN=1 PLACEMENT=packed cargo test --workspace --test integration fixture_of_format_2`
 #[test]
-#[ignore = "needs the binary of b8b00ef0, and a fixture is recorded only once"]
-fn record_format_2() {
+fn fixture_of_format_2_is_unchanged() {
+    if !Path::new(FIXTURE).exists() && std::env::var_os("UPDATE_GOLDEN").is_some() {
+        record();
+    }
+    let crc = crc32c::crc32c(&fs::read(FIXTURE).unwrap());
+    assert!(crc == FIXTURE_CRC, "{FIXTURE} has the checksum {crc:#x}; a fixture is recorded only once");
+}
+
+fn record() {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path();
     let (mut node, _) = KILLED.start_alone(root);
@@ -80,7 +87,6 @@ fn record_format_2() {
     drop(held);
 
     assert_eq!(fs::read_to_string(root.join("standalone/format")).unwrap(), "corelane 2\n");
-    assert!(!Path::new(FIXTURE).exists(), "{FIXTURE} exists");
     tar(root, &["--exclude=reserve", "--owner=0", "--group=0", "--sort=name", "-czf", FIXTURE, "."]);
 }
 
@@ -251,8 +257,6 @@ fn start_cluster(root: &Path, ports: [u16; 3]) -> [(Node, Ports); 3] {
 }
 
 fn extract(nodes: &[Layout]) -> TempDir {
-    let crc = crc32c::crc32c(&fs::read(FIXTURE).unwrap());
-    assert!(crc == FIXTURE_CRC, "{FIXTURE} has the checksum {crc:#x}; a fixture is recorded only once");
     let dir = tempfile::tempdir().unwrap();
     let names = nodes.iter().flat_map(|node| node.data.iter().chain(&node.commit_logs));
     let members: Vec<String> = names.map(|name| format!("./{name}")).collect();

@@ -9,8 +9,7 @@ use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 use wire::kafka::partitioner::partition_of;
 
-use crate::archive;
-use crate::checkpoint::u32_at;
+use crate::archive::{self, u32_at};
 
 /// The size of the root of a page: a session ID, a pointer to the entries, and their number.
 pub(super) const PAGE_ROOT_BYTES: usize = 16;
@@ -62,8 +61,9 @@ enum OldRecord {
     WillCopy(u64, Option<Box<WillCopy>>),
 }
 
-/// Lacks the last variant of format 7, which is new and too small to affect the layout.
+/// Lacks the variants that format 7 has appended, which are too small to affect the layout.
 #[derive(Archive, Serialize)]
+#[cfg_attr(test, derive(Deserialize))]
 enum Record {
     Session(SessionId, Box<SessionMetadata>, Sequence),
     End(SessionId),
@@ -106,6 +106,7 @@ enum OldRelay {
 }
 
 #[derive(Archive, Serialize)]
+#[cfg_attr(test, derive(Deserialize))]
 enum Relay {
     Publish(Arc<Publication>, Arc<Stamp>),
     Member(Arc<GroupKey>, Member, Variant),
@@ -488,5 +489,39 @@ impl Progress<Box<PartitionSet>> {
         };
         let replies = self.replies.into_iter().map(|(number, reply)| (number, convert(reply))).collect();
         Progress { next: self.next, replies }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the archives in a golden file of the sessions crate, for the first `variants` variants.
+    fn golden(name: &str, variants: usize) -> Vec<Vec<u8>> {
+        let path = format!("{}/../protocols/mqtt/sessions/golden/{name}.txt", env!("CARGO_MANIFEST_DIR"));
+        let text = std::fs::read_to_string(path).unwrap();
+        let lines = text.lines().map(|line| line.split_once(' ').unwrap());
+        let decode = |hex: &str| {
+            (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect()
+        };
+        let archives: Vec<_> = lines
+            .filter(|(index, _)| index.parse::<usize>().unwrap() < variants)
+            .map(|(_, hex)| decode(hex))
+            .collect();
+        assert!(archives.len() >= variants);
+        archives
+    }
+
+    #[test]
+    fn copied_types_have_the_layout_of_format_7() {
+        for bytes in golden("record", 24) {
+            assert_eq!(archive::encode(&archive::decode::<Record>(&bytes).unwrap()), bytes);
+        }
+        for bytes in golden("relay", 7) {
+            assert_eq!(archive::encode(&archive::decode::<Relay>(&bytes).unwrap()), bytes);
+        }
+        for bytes in golden("reply", 9) {
+            assert_eq!(archive::encode(&archive::decode::<Reply<PartitionSet>>(&bytes).unwrap()), bytes);
+        }
     }
 }
