@@ -238,8 +238,8 @@ const HARMLESS: &[&str] = &[
     "ssl.secure.random.implementation",
 ];
 
-/// Returns whether a URL has the well-known path of a discovery document (OpenID Connect Discovery, RFC 8414), which
-/// names the issuer of tokens as well as the URL of their keys.
+/// Returns whether a URL has the well-known path of a discovery document (RFC 8414, or that of
+/// OIDC), which names the issuer of tokens as well as the URL of their keys.
 pub fn is_discovery_url(url: &str) -> bool {
     let path = url.split_once('?').map_or(url, |(path, _)| path).trim_end_matches('/');
     let name = path.rsplit_once("/.well-known/").map(|(_, name)| name);

@@ -112,7 +112,8 @@ fn token_of_another_tenant_is_refused() {
     ] {
         let url = format!("sasl.oauthbearer.jwks.endpoint.url={provider}/{path}");
         let setting = setting.map(|setting| format!("sasl.oauthbearer.{setting}"));
-        let (node, _keys) = start(&Vec::from_iter([url.as_str()].into_iter().chain(setting.as_deref())));
+        let settings: Vec<_> = [url.as_str()].into_iter().chain(setting.as_deref()).collect();
+        let (node, _keys) = start(&settings);
         let is_accepted = |issuer| {
             let claims = json!({"iss": issuer, "sub": "ann", "scope": "rabbitmq.read:*/*"});
             node.log_in("", &sign(claims, 600)).is_ok()
