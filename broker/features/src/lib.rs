@@ -4,7 +4,7 @@
 //! - [`record_features`] has delayed records, half messages, deduplication, the key index and queries.
 //! - [`tiering`] moves old records to a bucket.
 //!
-//! [`Features`] holds their state on one shard. The node starts, moves, measures and stops them only through
+//! [`Features`] holds their state on one shard. The node starts, moves and stops them only through
 //! [`lifecycle`], and `broker_server` calls them only through its [hooks](broker_server::hooks).
 //!
 //! To add a feature, give it a field in [`Features`]. Every step of the lifecycle then fails to compile until it says

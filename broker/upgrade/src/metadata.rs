@@ -181,7 +181,7 @@ impl Summary {
                 self.invalid_policies.remove(&(vhost.clone(), name.clone()));
             }
             MessagingRecord::RemoveNamespace { name } => {
-                self.invalid_policies.retain(|(vhost, _)| vhost != name)
+                self.invalid_policies.retain(|(vhost, _)| vhost != name);
             }
             _ => {}
         }
