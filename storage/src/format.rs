@@ -28,8 +28,8 @@ pub fn explain_incompatible_format(version: u32) -> String {
               run `corelane upgrade --data DIR`"
         }
         2 => {
-            "stop that build cleanly, then run `corelane upgrade --data DIR`. If this is a backup, first restore it \
-              with build b8b00ef0, and start and stop that"
+            "stop that build cleanly, copy the data, and run `corelane upgrade --data DIR`. For a cluster or a \
+              backup, first read docs/operate/upgrade-format-2.md"
         }
         _ => {
             "run the old build on the data, and copy it to a new cluster with a link, then `corelane backup export` \

@@ -17,7 +17,7 @@ pub enum UpgradeError {
     /// The node was killed, or has not finished its work on this file or directory.
     #[error(
         "{0} shows that the node did not stop cleanly; start it with build b8b00ef0, wait until it is ready, and stop \
-         it with SIGTERM"
+         it with SIGTERM. If other nodes are converted already, see docs/operate/upgrade-format-2.md"
     )]
     UncleanStop(PathBuf),
     /// A file is not what format 2 prescribes.

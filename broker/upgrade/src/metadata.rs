@@ -5,7 +5,7 @@
 
 mod records;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
@@ -17,6 +17,7 @@ use broker_metadata::records::local::LocalRecord;
 use broker_metadata::records::messaging::MessagingRecord;
 use broker_metadata::records::{Record, TopicIdBytes, encode};
 use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
+use wire_rocketmq::names::stored_topic;
 
 use crate::dirs::{has_extension, list};
 use crate::error::{Result, UpgradeError};
@@ -41,6 +42,8 @@ pub(crate) struct Summary {
     has_backup_operation: bool,
     /// The virtual hosts and names of the policies whose patterns b8b00ef0 could not evaluate.
     invalid_policies: BTreeSet<(String, String)>,
+    /// The names and configs of the topics that a RocketMQ client can no longer reach by the same name.
+    escaped_topics: BTreeMap<TopicIdBytes, (String, BTreeMap<String, String>)>,
 }
 
 /// Stages the latest snapshot in `dir`, and the log that follows it. The broker removes any older files.
@@ -68,6 +71,11 @@ pub(crate) fn convert(dir: &Path, staging: &Staging<'_>) -> Result<Summary> {
         format!(
             "has the policy '{name}' in vhost '{vhost}' with an unsupported pattern: replace it with build b8b00ef0"
         )
+    } else if let Some(name) = summary.unreachable_rocketmq_topic() {
+        format!(
+            "has the RocketMQ topic '{name}', whose ending is now reserved: with build b8b00ef0, consume and delete it, \
+             or set index.keys=false on it to keep it for Kafka clients"
+        )
     } else {
         return Ok(summary);
     };
@@ -75,6 +83,15 @@ pub(crate) fn convert(dir: &Path, staging: &Staging<'_>) -> Result<Summary> {
 }
 
 impl Summary {
+    /// Returns an escaped topic with the configs that b8b00ef0 gave RocketMQ's topics, unless it belongs to a group.
+    fn unreachable_rocketmq_topic(&self) -> Option<&str> {
+        let (name, _) = self.escaped_topics.values().find(|(_, configs)| {
+            let is_set = |config: &&str| configs.get(*config).is_some_and(|value| value == "true");
+            ["delay.enable", "index.keys"].iter().all(is_set) && !configs.contains_key("rocketmq.group")
+        })?;
+        Some(name)
+    }
+
     fn convert_file(&mut self, path: &Path, staging: &Staging<'_>) -> Result<()> {
         let bytes = fs::read(path).map_err(UpgradeError::io(path))?;
         let header =
@@ -135,6 +152,16 @@ impl Summary {
                 self.sessions_topic = Some(*topic);
                 self.session_partitions = 0;
             }
+            Record::Topic { topic, name } if stored_topic(name).is_ok_and(|stored| stored != **name) => {
+                self.escaped_topics.insert(*topic, (name.clone(), BTreeMap::new()));
+            }
+            Record::TopicConfig { topic, name, value } => {
+                if let Some((_, configs)) = self.escaped_topics.get_mut(topic) {
+                    configs.remove(name);
+                    configs.extend(value.clone().map(|value| (name.clone(), value)));
+                }
+            }
+            Record::RemoveTopic { topic } => _ = self.escaped_topics.remove(topic),
             Record::Partition { topic, index, .. } if self.sessions_topic == Some(*topic) => {
                 self.session_partitions = self.session_partitions.max(index.saturating_add(1));
             }
@@ -247,6 +274,32 @@ mod tests {
         assert_eq!(summary.invalid_policies.len(), 1);
         assert_eq!(adapted(&mut summary, policy("^a")), policy("^a"));
         assert!(summary.invalid_policies.is_empty());
+    }
+
+    #[test]
+    fn only_a_rocketmq_topic_with_a_reserved_ending_is_unreachable() {
+        let topic = TopicIdBytes::default();
+        let is_unreachable = |name: &str, configs: &[&str]| {
+            let mut summary = Summary::default();
+            adapted(&mut summary, Record::Topic { topic, name: name.to_owned() });
+            for config in configs {
+                let (name, value) = ((*config).to_owned(), Some("true".to_owned()));
+                adapted(&mut summary, Record::TopicConfig { topic, name, value });
+            }
+            let found = summary.unreachable_rocketmq_topic().is_some();
+            adapted(&mut summary, Record::RemoveTopic { topic });
+            assert_eq!(summary.unreachable_rocketmq_topic(), None);
+            found
+        };
+        let of_rocketmq = ["delay.enable", "index.keys"];
+        assert!(
+            ["shop.DLQ", "shop.RETRY_", "t-half-parked"]
+                .iter()
+                .all(|name| is_unreachable(name, &of_rocketmq))
+        );
+        assert!(!is_unreachable("shop.orders", &of_rocketmq));
+        assert!(!is_unreachable("shop.DLQ", &["index.keys"]));
+        assert!(!is_unreachable("shop.DLQ", &["delay.enable", "index.keys", "rocketmq.group"]));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use storage::{FORMAT_VERSION, UPGRADE_MARK, explain_incompatible_format};
 
 use crate::dirs::{NodeDirs, file_name, list};
 use crate::error::{Result, UpgradeError};
-use crate::staging::{Staging, create_like};
+use crate::staging::{Staging, create_private};
 
 const OLD_VERSION: u32 = 2;
 const NEW_VERSION: u32 = 7;
@@ -35,9 +35,10 @@ struct Format {
 pub(crate) fn lock(dirs: &NodeDirs, may_create: bool) -> Result<Vec<File>> {
     let mut locks = Vec::new();
     for dir in dirs.data.iter().chain(&dirs.commit_logs) {
+        check_owner(dir)?;
         let path = dir.join("lock");
         let file = match File::options().write(true).open(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound && may_create => create_like(&path, dir)?,
+            Err(error) if error.kind() == ErrorKind::NotFound && may_create => create_private(&path)?,
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
             file => file.map_err(UpgradeError::io(&path))?,
         };
@@ -48,6 +49,19 @@ pub(crate) fn lock(dirs: &NodeDirs, may_create: bool) -> Result<Vec<File>> {
         }
     }
     Ok(locks)
+}
+
+/// Keeps root out of another user's directory. The broker could not open root's files, and root would follow that user's
+/// symbolic links.
+fn check_owner(dir: &Path) -> Result<()> {
+    let owner_of = |path: &Path| Ok(std::fs::metadata(path).map_err(UpgradeError::io(path))?.uid());
+    let owner = owner_of(dir)?;
+    if owner != 0 && owner_of(Path::new("/proc/self"))? == 0 {
+        let reason =
+            format!("belongs to another user: run the command as that user, with sudo -u '#{owner}'");
+        return Err(UpgradeError::refused(dir, &reason));
+    }
+    Ok(())
 }
 
 /// Reads the progress from the first directory. Unless nothing remains to be done, it also checks that `dirs` are all

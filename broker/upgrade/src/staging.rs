@@ -5,7 +5,7 @@
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::dirs::{NodeDirs, file_name, has_extension, list};
@@ -103,7 +103,7 @@ impl<'a> Staging<'a> {
         let path = target.with_added_extension(extension);
         let Some(before_change) = self.before_change else { return Ok(StagedFile { path, output: None }) };
         before_change();
-        let file = create_like(&path, if target.exists() { target } else { parent(target) })?;
+        let file = create_private(&path)?;
         Ok(StagedFile { path, output: Some((file, before_change)) })
     }
 
@@ -127,17 +127,15 @@ impl StagedFile<'_> {
     }
 }
 
-/// Creates a private file that belongs to the owner of `model`, so that the broker can open it after an upgrade by root.
-pub(crate) fn create_like(path: &Path, model: &Path) -> Result<File> {
-    let create = || {
-        let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
-        let owner = fs::metadata(model)?;
-        if file.metadata()?.uid() != owner.uid() {
-            fchown(&file, Some(owner.uid()), Some(owner.gid()))?;
-        }
-        Ok(file)
-    };
-    create().map_err(UpgradeError::io(path))
+/// Creates a file that only its owner can open.
+pub(crate) fn create_private(path: &Path) -> Result<File> {
+    File::options()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(path)
+        .map_err(UpgradeError::io(path))
 }
 
 /// Returns the directories in which files may be staged.

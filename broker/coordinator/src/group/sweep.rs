@@ -174,7 +174,9 @@ impl<T> GroupCoordinator<T> {
         let group = self.groups.get(id).filter(|group| group.state() != GroupState::Dead)?;
         let now_ms = self.sweep.started_ms;
         let is_external = self.external.contains_key(id);
-        let is_permanent = id.ends_with(REDRIVE_GROUP_SUFFIX) || id.ends_with(FUNCTION_GROUP_SUFFIX);
+        // Data that was converted from format 2 has the positions of redrives under a prefix.
+        let is_redrive = id.ends_with(REDRIVE_GROUP_SUFFIX) || id.starts_with("corelane-redrive.");
+        let is_permanent = is_redrive || id.ends_with(FUNCTION_GROUP_SUFFIX);
         let retention_ms =
             if is_permanent || is_external { i64::MAX } else { self.fx.policy.offsets_retention_ms };
         let (topics, consumer_group) = (self.topics.as_deref(), self.consumer_groups.get(id));

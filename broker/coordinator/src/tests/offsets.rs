@@ -200,7 +200,7 @@ fn offset_only_group_expires_from_last_commit() {
 
 #[test]
 fn positions_of_redrives_and_functions_never_expire() {
-    for group in ["t.corelane-redrive", "paid.corelane-function"] {
+    for group in ["t.corelane-redrive", "corelane-redrive.t", "paid.corelane-function"] {
         let mut world = World::new();
         let mut request = World::commit_request(-1, "", 7);
         request.group_id = group.into();

@@ -96,6 +96,7 @@ fn standalone_broker_keeps_the_data_of_every_protocol() {
     let root = dir.path();
     assert_start_refused(root, &["format 2", "corelane upgrade --data"], &root.join("standalone"), &[]);
     let before = contents_of(root);
+    assert!(corelane("upgrade").unwrap_err().contains("name the directory"));
     assert!(STANDALONE.upgrade(root, "--dry-run").unwrap().contains("can be upgraded"));
     assert!(contents_of(root) == before);
     assert!(STANDALONE.upgrade(root, "").unwrap().starts_with("upgraded"));

@@ -170,7 +170,10 @@ fn check_upgrade(image: &MetadataImage, status: &QuorumStatus, requested: i16) -
         match node.supported_version {
             Some(max_version) if max_version >= requested => {}
             Some(max_version) => {
-                return Err(invalid(format!("Node {} only supports versions up to {max_version}.", node.id)));
+                return Err(invalid(format!(
+                    "Node {} only supports versions up to {max_version}. Upgrade it, or remove its cluster.version.max.",
+                    node.id
+                )));
             }
             None => {
                 return Err(invalid(format!(
