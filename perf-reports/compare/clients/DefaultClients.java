@@ -15,16 +15,19 @@ import org.apache.kafka.common.serialization.*;
  * <p>Each line of standard input is one load, so that a single warmed-up JVM serves many measurements:
  *
  * <pre>
- * produce|consume BROKERS TOPIC CLIENTS RECORDS [key=value ...]
+ * produce|consume|tail BROKERS TOPIC CLIENTS RECORDS [key=value ...]
  * latency BROKERS TOPIC RECORDS RECORDS_PER_SECOND</pre>
  *
- * The clients share RECORDS. Consumers form one new group, and need at least one partition each. A load prints
- * "warmed up" once its clients have connected, and one line of JSON when it ends. Any error ends the process.
+ * The clients share RECORDS. Consumers form one new group, and need at least one partition each. "tail" runs CLIENTS
+ * producers and as many consumers at once, until all records are consumed. A load prints "warmed up" once its clients
+ * have connected, and one line of JSON when it ends. Any error ends the process.
  */
 public class DefaultClients {
     private static final int RECORD_BYTES = 1024;
 
     private final Properties settings = new Properties();
+    private final boolean hasProducers;
+    private final boolean hasConsumers;
     private final String topic;
     private final int clients;
     private final long records;
@@ -36,8 +39,14 @@ public class DefaultClients {
     private volatile long startedNanos;
     private volatile long endedNanos;
 
+    private interface Task {
+        void run() throws Exception;
+    }
+
     private DefaultClients(String[] words) {
         settings.put("bootstrap.servers", words[1]);
+        hasProducers = !words[0].equals("consume");
+        hasConsumers = !words[0].equals("produce");
         topic = words[2];
         clients = Integer.parseInt(words[3]);
         records = Long.parseLong(words[4]);
@@ -45,7 +54,7 @@ public class DefaultClients {
             String[] pair = setting.split("=", 2);
             settings.put(pair[0], pair[1]);
         }
-        start = new CyclicBarrier(clients, () -> {
+        start = new CyclicBarrier(hasProducers && hasConsumers ? 2 * clients : clients, () -> {
             System.out.println("warmed up");
             startedNanos = System.nanoTime();
         });
@@ -59,7 +68,7 @@ public class DefaultClients {
             if (words[0].equals("latency")) {
                 System.out.println(latency(words[1], words[2], Integer.parseInt(words[3]), Integer.parseInt(words[4])));
             } else {
-                new DefaultClients(words).run(words[0].equals("produce"));
+                new DefaultClients(words).run();
             }
         }
     }
@@ -89,18 +98,22 @@ public class DefaultClients {
         }
     }
 
-    private void run(boolean isProducing) throws InterruptedException {
-        if (!isProducing) {
+    private void run() throws InterruptedException {
+        if (hasConsumers) {
             settings.put("group.id", UUID.randomUUID().toString());
             settings.put("auto.offset.reset", "earliest");
         }
-        var threads = new ArrayList<Thread>();
+        var tasks = new ArrayList<Task>();
         for (int i = 0; i < clients; i++) {
             int index = i;
+            if (hasProducers) tasks.add(() -> produce(index));
+            if (hasConsumers) tasks.add(() -> consume(index));
+        }
+        var threads = new ArrayList<Thread>();
+        for (Task task : tasks) {
             threads.add(new Thread(() -> {
                 try {
-                    if (isProducing) produce(index);
-                    else consume(index);
+                    task.run();
                 } catch (Throwable error) {
                     fail(error);
                 }
@@ -118,7 +131,7 @@ public class DefaultClients {
         new Random(index).nextBytes(value);
         Callback onAcknowledged = (metadata, error) -> {
             if (error != null) fail(error);
-            complete(1, RECORD_BYTES);
+            if (!hasConsumers) complete(1, RECORD_BYTES);
         };
         try (var producer = new KafkaProducer<>(settings, new ByteArraySerializer(), new ByteArraySerializer())) {
             producer.partitionsFor(topic);

@@ -2,6 +2,7 @@
 
 import contextlib
 import ctypes
+import mmap
 import os
 import pathlib
 import platform
@@ -9,6 +10,8 @@ import re
 import resource
 import subprocess
 import time
+
+from testkit.polling import eventually
 
 TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 # The kernel threads that write back, journal, reclaim memory and complete I/O on behalf of processes.
@@ -18,7 +21,8 @@ KTHREADD_PID = "2"
 SYS_CACHESTAT = 451
 # Linux reports free pages 2 s after they were freed, and then every 2 s until none are left.
 PAGE_REPORTING_QUIET_SECONDS = 2.5
-CPU_CGROUPS = pathlib.Path("/sys/fs/cgroup/cpu")
+CGROUPS = pathlib.Path("/sys/fs/cgroup")
+CPU_CGROUPS = CGROUPS / "cpu"
 # A short period makes a limited thread resemble a slow core. The kernel's smallest quota is 1 ms.
 CPU_PERIOD_US = 10_000
 
@@ -84,6 +88,27 @@ def limited_threads(pid, prefix, core_share):
                     (cgroup / "cpu.cfs_quota_us").write_text(str(int(core_share * CPU_PERIOD_US)))
                     (cgroup / "tasks").write_text(thread)
         yield
+
+
+@contextlib.contextmanager
+def limited_writes(devices, limit, unit="bps"):
+    """Yields the prefix for a command whose writes to each device (`major:minor`) are limited, in "bps" or "iops".
+
+    Requires root, and the blkio (cgroup v1) or io (cgroup v2) controller. The command must end within the block.
+    """
+    is_v1 = (CGROUPS / "blkio").is_dir()
+    cgroup = (CGROUPS / "blkio" if is_v1 else CGROUPS) / f"corelane-writes-{os.getpid()}"
+    cgroup.mkdir()
+    try:
+        for device in devices:
+            if is_v1:
+                (cgroup / f"blkio.throttle.write_{unit}_device").write_text(f"{device} {limit}")
+            else:
+                (cgroup / "io.max").write_text(f"{device} w{unit}={limit}")
+        yield ["sh", "-c", 'echo $$ > "$0/cgroup.procs" && exec "$@"', cgroup]
+    finally:
+        # The cgroup is busy until the kernel has released the resources of a killed process.
+        eventually(lambda: cgroup.rmdir() or True, f"the removal of {cgroup}", 120, 0.2, OSError)
 
 
 def kernel_workers_cpu_seconds():
@@ -168,6 +193,12 @@ def wait_for_page_reporting(timeout_seconds):
             count, changed = latest, time.monotonic()
 
 
+def touch_memory(gigabytes):
+    """Touches and frees memory. A virtual machine that returns free pages to its host then has that much at hand."""
+    if gigabytes:
+        mmap.mmap(-1, int(gigabytes * 1e9), mmap.MAP_PRIVATE | mmap.MAP_POPULATE).close()
+
+
 class StealTimer:
     """Measures the CPU time that the hypervisor has taken since this object was created."""
 
@@ -190,12 +221,13 @@ class Device:
         self.name = os.path.basename(path) if os.path.exists(path) else None
 
     def counters(self):
-        """Returns the cumulative flush requests and bytes read and written, or None if they are unavailable."""
+        """Returns the cumulative flushes, writes, and bytes read and written, or None if they are unavailable."""
         for line in read("/proc/diskstats").splitlines():
             fields = line.split()
             if fields[2] == self.name and len(fields) >= 20:
                 return {
                     "flushes": int(fields[18]),
+                    "writes": int(fields[7]),
                     "read_bytes": int(fields[5]) * 512,
                     "written_bytes": int(fields[9]) * 512,
                 }

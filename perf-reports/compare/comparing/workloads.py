@@ -19,6 +19,8 @@ BATCHED = ["acks=all", "linger.ms=5", "batch.size=131072", "queue.buffering.max.
 UNBATCHED = ["acks=all", "linger.ms=0"]
 # Disables the sticky partitioner, so that each record goes to a random partition.
 RANDOM_PARTITIONS = ["sticky.partitioning.linger.ms=0"]
+# By default, librdkafka fetches 64 MB at once and then pauses for a second.
+STEADY_READS = ["queued.max.messages.kbytes=16384", "fetch.queue.backoff.ms=10"]
 PARTITIONS = 6
 KIB = 1024
 MILLION = 1_000_000

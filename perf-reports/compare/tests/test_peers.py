@@ -58,6 +58,12 @@ class Parsers(unittest.TestCase):
         with self.assertRaisesRegex(parse.ParseError, "1999 of 2000"):
             parse.loadgen(json.dumps(run), 1024)
 
+    def test_rkperf_gives_latency_only_end_to_end(self):
+        line = {"n": 10, "size": 1024, "s": 2.0, "errors": 0, "requests": 10, "librdkafka": "2"}
+        line.update(p50_ms=1, p99_ms=2, p999_ms=3, max_ms=4)
+        self.assertEqual(parse.rkperf(json.dumps({**line, "mode": "e2e"}))["p99_ms"], 2)
+        self.assertNotIn("p99_ms", parse.rkperf(json.dumps({**line, "mode": "produce"})))
+
     def test_redis_benchmark_gives_rate_and_percentiles(self):
         metrics = parse.redis_benchmark(output("redis-benchmark.csv"), 50_000, 1024)
         self.assertAlmostEqual(metrics["rec_s"], 161957.87)
@@ -217,6 +223,31 @@ class PeerRuns(unittest.TestCase):
         run = self.run_peer([workload for workload in WORKLOADS if workload.name == "produce-1k"])
         self.assertEqual((len(run.samples), len(set(started))), (1, 2))
 
+    def test_warm_broker_is_suspended_between_runs_and_replaced_after_a_failure(self):
+        self.peer.warm_ups, self.peer.discard_messages = mock.Mock(return_value=[]), mock.Mock()
+        self.peer.wait_until_idle = mock.Mock()
+
+        def run(name):
+            rows = [workload for workload in WORKLOADS if workload.name == name]
+            rounds.WarmRun(self.peer, lambda _: None, WORKLOADS).run(rows)
+            return self.peer.pids()
+
+        pids = run("produce-1k")
+        self.assertEqual(os.waitid(os.P_PID, pids[0], os.WSTOPPED).si_status, signal.SIGSTOP)
+        self.assertEqual(run("produce-100b"), pids)
+        self.assertEqual((self.peer.warm_ups.call_count, self.peer.discard_messages.call_count), (1, 2))
+        self.assertEqual(run("consume"), [])
+        self.assertNotIn(run("produce-1k"), ([], pids))
+        self.assertEqual(self.peer.warm_ups.call_count, 2)
+
+    def test_memory_is_touched_except_before_a_latency_load(self):
+        touch_memory, self.peer.config.touched_gb = self.patch(host, "touch_memory"), 3
+        self.probe.stop.return_value = {}
+        self.peer.start()
+        for probed in False, True:
+            measurement.measure(self.peer, self.peer.produce("", 1), probed=probed)
+        touch_memory.assert_called_once_with(3)
+
     def resident_load(self, script):
         client = clients.ResidentClient(["sh", "-c", f"while read line; do {script}; done"])
         self.addCleanup(client.stop)
@@ -367,6 +398,11 @@ class Report(unittest.TestCase):
             sides = {entry["ours"], entry["default"], entry["durable"]}
             self.assertLessEqual(sides, set(workloads[entry["row"]].variants or sides - {"pulsar"}), entry["label"])
         self.assertEqual(self.read(HERE.parents[1] / "reports/current/report.json")["headline"], entries)
+
+    def test_targets_name_existing_rows_and_columns(self):
+        self.assertLessEqual(set(layout.TARGETS), {workload.name for workload in rounds.WORKLOADS})
+        figures = {target.figure for targets in layout.TARGETS.values() for target in targets}
+        self.assertLessEqual(figures, {metric for metric, _, _ in layout.COLUMNS})
 
     def test_discarding_a_row_keeps_rows_with_the_same_prefix(self):
         report = self.open_report()

@@ -1,4 +1,4 @@
-"""Corelane and Kafka on a device with slow syncs, and as three-node clusters with TLS."""
+"""Corelane and Kafka on a device with slow syncs, and as three-node clusters with and without TLS."""
 
 import secrets
 import shutil
@@ -8,7 +8,7 @@ from testkit import certificates
 
 from . import slow_disk
 from .kafka import Corelane, Kafka
-from .peer import PARALLEL_DISK, SLOW_DISK, TLS_CLUSTER
+from .peer import CLUSTER, PARALLEL_DISK, SLOW_DISK, TLS_CLUSTER
 
 TLS_PORT_OFFSET = 2
 
@@ -31,30 +31,19 @@ class OnSlowDisk:
             self.disk.close()
 
 
-class TlsCluster:
-    """Three nodes that replicate and serve the Java client over TLS. A plaintext listener serves the set-up."""
+class Cluster:
+    """Three nodes that replicate over their plaintext listeners."""
 
-    deployment = TLS_CLUSTER
+    deployment = CLUSTER
     node_count = 3
 
     def create_node(self, port):
         node = super().create_node(port)
-        node.add_listener("SSL", port + TLS_PORT_OFFSET)
-        node.settings |= {"inter.broker.listener.name": "SSL", "min.insync.replicas": 2}
+        node.settings["min.insync.replicas"] = 2
         return node
 
-    def tls_addresses(self):
-        return ",".join(f"{node.host}:{node.port + TLS_PORT_OFFSET}" for node in self.nodes)
-
-    def prepare(self):
-        keystore = shutil.copy(certificates.trusted_certificate("broker"), self.directory)
-        authority = shutil.copy(certificates.authority(), self.directory)
-        trust = {"ssl.truststore.location": authority, "ssl.truststore.type": "PEM"}
-        for node in self.nodes:
-            node.settings |= trust | {"ssl.keystore.location": keystore, "ssl.keystore.type": "PEM"}
-        self.java_address = self.tls_addresses()
-        self.java_settings = ["security.protocol=SSL", *(f"{name}={value}" for name, value in trust.items())]
-        super().prepare()
+    def addresses(self):
+        return ",".join(node.address for node in self.nodes)
 
     def send_first_message(self):
         """Only waits for all nodes, because a cluster's startup is not measured."""
@@ -66,6 +55,31 @@ class TlsCluster:
         super().create_topic(*arguments, **options)
         # Kafka's followers back off for a second if they learn of a partition before its leader does.
         time.sleep(1.5)
+
+
+class TlsCluster(Cluster):
+    """Three nodes that replicate and serve the Java client over TLS. A plaintext listener serves the set-up."""
+
+    deployment = TLS_CLUSTER
+
+    def create_node(self, port):
+        node = super().create_node(port)
+        node.add_listener("SSL", port + TLS_PORT_OFFSET)
+        node.settings["inter.broker.listener.name"] = "SSL"
+        return node
+
+    def addresses(self):
+        return ",".join(f"{node.host}:{node.port + TLS_PORT_OFFSET}" for node in self.nodes)
+
+    def prepare(self):
+        keystore = shutil.copy(certificates.trusted_certificate("broker"), self.directory)
+        authority = shutil.copy(certificates.authority(), self.directory)
+        trust = {"ssl.truststore.location": authority, "ssl.truststore.type": "PEM"}
+        for node in self.nodes:
+            node.settings |= trust | {"ssl.keystore.location": keystore, "ssl.keystore.type": "PEM"}
+        self.java_address = self.addresses()
+        self.java_settings = ["security.protocol=SSL", *(f"{name}={value}" for name, value in trust.items())]
+        super().prepare()
 
     def warm_ups(self, workloads):
         yield from super().warm_ups(workloads)
@@ -89,7 +103,7 @@ class KafkaOnParallelDisk(OnSlowDisk, Kafka):
     deployment = PARALLEL_DISK
 
 
-class CorelaneCluster(TlsCluster, Corelane):
+class CorelaneCluster(Cluster, Corelane):
     records = {"warm-up": (250_000, 0)}
 
     def prepare(self):
@@ -97,12 +111,12 @@ class CorelaneCluster(TlsCluster, Corelane):
         secret.touch(0o600)
         secret.write_text(secrets.token_hex(32), encoding="ascii")
         for node in self.nodes:
-            node.settings |= {"cluster": self.tls_addresses(), "cluster.secret.file": secret}
+            node.settings |= {"cluster": self.addresses(), "cluster.secret.file": secret}
             node.settings |= {"cores": 1, "cores.pin": "false"}
         super().prepare()
 
 
-class KafkaCluster(TlsCluster, Kafka):
+class KafkaCluster(Cluster, Kafka):
     records = {"warm-up": (250_000, 0), "rehearsal": (100_000, 0)}
     heap = "2g"
 
@@ -113,5 +127,13 @@ class KafkaCluster(TlsCluster, Kafka):
         super().prepare()
 
 
-CORELANE_DEPLOYMENTS = (CorelaneOnSlowDisk, CorelaneOnParallelDisk, CorelaneCluster)
-KAFKA_DEPLOYMENTS = (KafkaOnSlowDisk, KafkaOnParallelDisk, KafkaCluster)
+class CorelaneTlsCluster(TlsCluster, CorelaneCluster):
+    pass
+
+
+class KafkaTlsCluster(TlsCluster, KafkaCluster):
+    pass
+
+
+CORELANE_DEPLOYMENTS = (CorelaneOnSlowDisk, CorelaneOnParallelDisk, CorelaneCluster, CorelaneTlsCluster)
+KAFKA_DEPLOYMENTS = (KafkaOnSlowDisk, KafkaOnParallelDisk, KafkaCluster, KafkaTlsCluster)

@@ -10,7 +10,7 @@ from testkit.polling import eventually
 from testkit.protocol import ProtocolError
 
 from .. import host
-from ..workloads import BATCHED
+from ..workloads import BATCHED, STEADY_READS
 from . import broker_metrics, clients, parse
 from .measurement import execute, until_compiled
 from .peer import END_TO_END_RATE, KIB, PARTITIONS, Load, Peer, PeerError
@@ -125,9 +125,7 @@ class KafkaProtocolPeer(Peer):
         records = int(bytes_per_second * seconds / KIB)
         execute(self.rkperf("produce", topic, records, KIB, 0, *BATCHED))
         self.empty_caches()
-        # By default, librdkafka fetches 64 MB at once and then pauses for a second.
-        steady = ["queued.max.messages.kbytes=16384", "fetch.queue.backoff.ms=10"]
-        reader = self.rkperf("consume", topic, records, PARTITIONS, *steady)
+        reader = self.rkperf("consume", topic, records, PARTITIONS, *STEADY_READS)
         reader.environment["RKPERF_READ_BYTES_S"] = str(bytes_per_second)
         return reader
 
@@ -219,6 +217,8 @@ class Kafka(KafkaProtocolPeer):
             yield self.load("warm-up", "consume", size=KIB)
         if "produce-100b" in names:
             yield self.produce("warm-up-100b", 100)
+        if "java-tail" in names:
+            yield self.java("tail", "warm-up-tail", 1, 1_000_000)
         if any(workload.probed for workload in workloads):
             rate = 3 * END_TO_END_RATE if self.durable else 6 * END_TO_END_RATE
             # The second run recompiles what closing the first one's connections has invalidated.
@@ -247,7 +247,7 @@ class Kafka(KafkaProtocolPeer):
         self.topics.clear()
         # Kafka renames each partition's directory, and deletes it after log.segment.delete.delay.ms.
         time.sleep(1)
-        eventually(lambda: not any(self.data.glob("*/*-delete")), "the deletion of the warm-up topics")
+        eventually(lambda: not any(self.data.glob("*/*-delete")), "the deletion of the topics")
 
     def set_up(self):
         super().set_up()

@@ -68,12 +68,20 @@ HIDDEN = {"start": [], **dict.fromkeys(LATENCY_ROWS, HIDDEN_FOR_LATENCY)}
 HIDDEN_BY_DEFAULT = "s max_ms commit_p99_ms commit_max_ms long_polls preempted_polls device_written_mb".split()
 # Left out where all brokers run, because few of their clients count requests. The run files have them.
 DETAILS = [metric for metric, _, _ in COLUMNS if metric.endswith("_per_request")] + ["host_cpu_s_per_gb"]
+NODE_MEMORY = Target("memory <= 150 MB", "peak_mb", at_most=150)
 TARGETS = {
     "end-to-end": [Target("p50 <= 1 x kafka", "p50_ms", at_most=1, to="kafka")],
-    "lagging-groups": [max_cpu(0.8), Target("at most 1 MB read from the disk", "read_mb", at_most=1)],
-    **dict.fromkeys(["java-1", "java-16"], [min_throughput(1.2), max_cpu(0.35)]),
-    "idempotent": [min_throughput(1.1), max_cpu(0.5)],
+    "librdkafka-latency": [Target("p99 <= 1.2 x kafka", "p99_ms", at_most=1.2, to="kafka")],
+    "lagging-groups": [
+        Target(f"read {number}: broker CPU <= 1.2 x kafka", f"pass_{number}_cpu_s_per_gb", at_most=1.2, to="kafka")
+        for number in (1, 2, 3)
+    ],
+    **dict.fromkeys(["java-1", "produce-burst", "produce-1k"], [min_throughput(2), max_cpu(0.3), NODE_MEMORY]),
+    "java-tail": [min_throughput(1.6), max_cpu(0.4), NODE_MEMORY],
+    "java-16": [min_throughput(1.2), max_cpu(0.35)],
+    "idempotent": [min_throughput(1.1), max_cpu(0.5), NODE_MEMORY],
     **dict.fromkeys(["idempotent-async", "slow-sync-async"], [min_throughput(1.4)]),
+    "replicated": [min_throughput(3), max_cpu(0.2), Target("memory <= 3 x 150 MB", "peak_mb", at_most=450)],
     "replicated-tls": [max_cpu(0.4)],
     "memory": [Target("<= 50 MB", "start_mb", at_most=50)],
 }

@@ -138,6 +138,8 @@ def measure(peer, load, settle_seconds=0, probed=False):
     os.sync()
     if probed:
         host.wait_for_page_reporting(PAGE_REPORTING_TIMEOUT_SECONDS * min(1, peer.config.scale))
+    else:
+        host.touch_memory(peer.config.touched_gb)
     with HostProbe(peer.config.work, peer.directory) if probed else contextlib.nullcontext() as probe:
         scrape_before = peer.scrape()
         starts = [Counters(pids, device)]

@@ -66,11 +66,13 @@ def bundled_client(text, size, fixed_rate=False):
 
 
 def rkperf(text):
-    """Parses the JSON line of `rkperf produce`. Its latency is omitted, because it is mostly queueing in the client."""
+    """Parses the JSON line of rkperf. The latency of `produce` is omitted, because it is mostly the client's queue."""
     results = json.loads(text.splitlines()[-1])
     if results["errors"]:
         raise ParseError(f"{results['errors']} errors")
     metrics = throughput(results["n"], results["s"], results["size"])
+    if results["mode"] == "e2e":
+        metrics.update({name: results[name] for name in ("p50_ms", "p99_ms", "p999_ms", "max_ms")})
     return metrics | {name: results[name] for name in ("requests", "librdkafka")}
 
 

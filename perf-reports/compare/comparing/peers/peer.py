@@ -23,7 +23,7 @@ LOAD_TIMEOUT_SECONDS = 150
 
 # The deployments that workloads run on.
 STANDALONE, SLOW_DISK, TLS_CLUSTER = "standalone", "slow-disk", "tls-cluster"
-PARALLEL_DISK = "parallel-disk"
+PARALLEL_DISK, CLUSTER = "parallel-disk", "cluster"
 
 REPORT_ORDER = ("corelane", "kafka", "pulsar", "redis-streams", "nats", "rocketmq", "corelane-amqp", "rabbitmq")
 
@@ -39,6 +39,8 @@ class PeerConfig:
     port: int
     # Multiplier for record counts.
     scale: float = 1.0
+    # The memory to touch and free before each measured load, except those that measure latency.
+    touched_gb: float = 0
 
 
 @dataclasses.dataclass

@@ -94,8 +94,11 @@ class PeerRun:
                 if workload.name not in finished:
                     self.record_failure(workload.name, error)
         finally:
-            self.peer.wipe()
+            self.finish()
         return self
+
+    def finish(self):
+        self.peer.wipe()
 
     def start(self, requested, with_load):
         self.peer.configure(requested | {workload.name for workload in with_load})
@@ -123,6 +126,31 @@ class PeerRun:
         except ERRORS as error:
             if record:
                 self.record_failure(workload.name, error)
+
+
+class WarmRun(PeerRun):
+    """A run of a Kafka that is warmed up once, for all of `shared_by`, and suspended without topics between its runs.
+
+    A failure discards the broker, and the next run starts another. The caller wipes the peer after the last run.
+    """
+
+    def __init__(self, peer, log, shared_by):
+        super().__init__(peer, log)
+        self.shared_by = shared_by
+
+    def start(self, requested, with_load):
+        if self.peer.processes:
+            self.peer.resume()
+            self.peer.wait_until_ready()
+        else:
+            super().start(requested, with_needs(self.shared_by))
+
+    def finish(self):
+        if self.failures or not self.samples:
+            self.peer.wipe()
+        else:
+            self.peer.discard_messages()
+            self.peer.suspend()
 
 
 class Comparison:

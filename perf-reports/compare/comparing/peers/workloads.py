@@ -4,9 +4,10 @@ import dataclasses
 import time
 from typing import Callable
 
-from ..workloads import BATCHED, RANDOM_PARTITIONS
+from ..workloads import BATCHED, RANDOM_PARTITIONS, UNBATCHED
 from .measurement import execute
-from .peer import END_TO_END_RATE, KIB, PARALLEL_DISK, SLOW_DISK, STANDALONE, TLS_CLUSTER, Load, Peer
+from .peer import CLUSTER, END_TO_END_RATE, KIB, PARALLEL_DISK, PARTITIONS, SLOW_DISK, STANDALONE, TLS_CLUSTER
+from .peer import Load, Peer
 
 SETTLE_SECONDS = 2
 LAG_SECONDS = 5
@@ -90,6 +91,16 @@ def java_latency(peer):
     return peer.java_fixed_rate("java-latency", END_TO_END_RATE, peer.end_to_end_records())
 
 
+def librdkafka_latency(peer):
+    def load(topic, rate, records):
+        peer.create_topic(topic)
+        return peer.rkperf("e2e", topic, records, KIB, rate, PARTITIONS, *UNBATCHED)
+
+    if peer.warms_up:
+        execute(load("warm-up-latency", HIGH_RATE, peer.scaled(HIGH_RATE * WARM_UP_SECONDS)))
+    return load("librdkafka-latency", END_TO_END_RATE, peer.end_to_end_records())
+
+
 def idempotent(name, condition, durability=None, deployment=STANDALONE, variants=BOTH):
     # The emulated devices keep their data in memory.
     records = IDEMPOTENT_RECORDS if deployment == STANDALONE else 150_000
@@ -138,6 +149,14 @@ WORKLOADS = [
         client="java",
         probed=True,
     ),
+    Workload(
+        "librdkafka-latency",
+        f"End-to-end latency at {END_TO_END_RATE:,} records/s, librdkafka without linger",
+        librdkafka_latency,
+        variants=BOTH,
+        client="librdkafka",
+        probed=True,
+    ),
     bulk("produce-burst", "Produce the first GB after a quiet period, 1 KiB records", KIB, BOTH),
     Workload(
         "lagging-groups",
@@ -150,6 +169,14 @@ WORKLOADS = [
     bulk("produce-100b", "Produce throughput, 100 B records", 100),
     java_producers("java-1", "One Java producer with default settings", 1, JAVA_RECORDS, ALL_JAVA),
     java_consumers("java-1", "One Java consumer with default settings", 1, JAVA_RECORDS, ALL_JAVA),
+    Workload(
+        "java-tail",
+        "One Java producer and one Java consumer at the tail, with default settings",
+        lambda peer: peer.java("tail", "java-tail", 1, JAVA_RECORDS),
+        variants=BOTH,
+        client="java",
+        writes=True,
+    ),
     java_producers(
         "java-1-memory",
         "One Java producer and a memory topic, which shows the limit without a disk",
@@ -198,6 +225,13 @@ WORKLOADS = [
         "slow-sync-java", "One Java producer with default settings, 1 ms syncs", 1, 300_000, deployment=SLOW_DISK
     ),
     idempotent("slow-sync-parallel", ", 1 ms writes that the device serves in parallel", deployment=PARALLEL_DISK),
+    java_producers(
+        "replicated",
+        "One Java producer with default settings, three replicas on one machine; CPU and memory are sums",
+        1,
+        600_000,
+        deployment=CLUSTER,
+    ),
     java_producers(
         "replicated-tls",
         "One Java producer with default settings, three replicas on one machine, TLS; CPU and memory are sums",
