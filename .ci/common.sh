@@ -80,6 +80,14 @@ without_io_uring() {
     "$CARGO_TARGET_DIR/debug/examples/forbid_io_uring" "$@"
 }
 
+# with_switching_modes COMMAND...: runs a suite on the test build of the broker, which then switches between buffered
+# and direct segment writes, and in and out of the bypass for small batches, at random.
+with_switching_modes() (
+    unset CORELANE_BIN
+    export REACTOR_KNOB_SEGMENT_WRITES_INVERSION_US=7000 REACTOR_KNOB_BANDWIDTH_INVERSION_US=50000
+    "$@"
+)
+
 is_listening() { (exec 3<>"/dev/tcp/127.0.0.1/$1") 2>/dev/null; }
 
 # await_port PORT PID: waits until PORT accepts connections, and fails if the process exits first.

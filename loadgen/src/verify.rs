@@ -37,7 +37,7 @@ pub(crate) fn stamp(value: &mut [u8], id: RecordId) {
     value[16..20].copy_from_slice(&id.producer.to_be_bytes());
     value[20..24].copy_from_slice(&id.partition.to_be_bytes());
     value[24..32].copy_from_slice(&id.number.to_be_bytes());
-    let crc = crc32c::crc32c(&value[8..]);
+    let crc = wire::checksum::crc32c(&value[8..]);
     value[4..8].copy_from_slice(&crc.to_be_bytes());
 }
 
@@ -45,7 +45,7 @@ pub(crate) fn stamp(value: &mut [u8], id: RecordId) {
 pub(crate) fn read_stamp(value: &[u8]) -> Option<RecordId> {
     let (magic, rest) = value.split_first_chunk::<4>()?;
     let (crc, body) = rest.split_first_chunk::<4>()?;
-    if *magic != MAGIC || u32::from_be_bytes(*crc) != crc32c::crc32c(body) {
+    if *magic != MAGIC || u32::from_be_bytes(*crc) != wire::checksum::crc32c(body) {
         return None;
     }
     let (run, rest) = body.split_first_chunk::<8>()?;

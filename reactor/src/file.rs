@@ -205,6 +205,11 @@ impl File {
         Self::new(OpenFile::new(file.into(), options.direct), path)
     }
 
+    /// Returns `true` if the file was opened for direct I/O.
+    pub fn is_direct(&self) -> bool {
+        self.open.direct
+    }
+
     /// Returns `true` if the file uses one of the descriptors that are reserved for files and denied to
     /// connections.
     pub fn uses_reserved_descriptor(&self) -> bool {
@@ -359,6 +364,7 @@ impl File {
             match completion_result(result) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(count) => {
+                    count_written(count);
                     data.advance(count);
                     position += count as u64;
                 }
@@ -389,6 +395,7 @@ impl File {
             match completion_result(result) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(count) => {
+                    count_written(count);
                     parts.advance(count);
                     position += count as u64;
                 }
@@ -520,6 +527,10 @@ impl File {
     }
 }
 
+fn count_written(bytes: usize) {
+    executor::with(|reactor| reactor.counters.written_file_bytes.add(bytes as u64));
+}
+
 fn is_retriable(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock)
 }
@@ -571,7 +582,7 @@ impl Future for Commit {
                 };
                 let synced = std::mem::replace(synced, Ok(()));
                 Poll::Ready(match written {
-                    Ok(count) if count == length => synced,
+                    Ok(count) if count == length => synced.inspect(|()| count_written(count)),
                     Ok(_) => Err(io::Error::new(io::ErrorKind::WriteZero, "short write")),
                     Err(error) => Err(error),
                 })

@@ -99,6 +99,12 @@ pub enum InjectedBug {
     EvictedWritesTrusted,
     /// The start of a partial block counts as recently written after it was read from the disk and written again.
     RewrittenPrefixTrusted,
+    /// Bytes that were written directly count as validated, like the buffered writes before them.
+    DirectWritesTrusted,
+    /// Buffered writes that follow direct ones reuse blocks whose first sync has failed.
+    SwitchKeepsFailedBlocks,
+    /// Writeback ignores what has bypassed the commit log as soon as the disk's bandwidth is no longer the limit.
+    SwitchForgetsBypass,
     /// Blocks of a segment or of the metadata log are rewritten after their first sync failed.
     FailedBlocksReused,
     /// Startup proceeds while writes of the previous process are still in flight.
@@ -453,7 +459,8 @@ pub enum InjectedBug {
 
 impl InjectedBug {
     /// The storage bugs, which the storage simulation detects.
-    pub const STORAGE: [InjectedBug; 31] = [
+    pub const STORAGE: [InjectedBug; 32] = [
+        InjectedBug::SwitchForgetsBypass,
         InjectedBug::ReferenceBeforeData,
         InjectedBug::BypassBeforeDirSync,
         InjectedBug::WritebackIgnoresBypass,

@@ -15,9 +15,11 @@
 //!
 //! Without the `simulator` feature, a knob is a constant. In a simulation, the seed fixes its value for the
 //! whole run. Some runs use all defaults; in the others, each knob either keeps its default or is drawn from
-//! its range.
+//! its range. With the `faults` feature, a real process takes a knob from the variable `REACTOR_KNOB_<name>`, if set.
 
 use std::ops::Range;
+
+use crate::time::Instant;
 
 /// A limit that the simulator may randomize. Its name must be unique across all crates, because the value is
 /// derived from the name and the seed.
@@ -45,7 +47,20 @@ impl Knob {
         if let Some(world) = crate::sim::current() {
             return world.knob(self);
         }
+        #[cfg(feature = "faults")]
+        if let Some(value) = environment_knobs().get(self.name) {
+            return *value;
+        }
         self.default_value
+    }
+
+    /// Returns whether a test inverts a policy's decision at `now`. The knob is the length in microseconds of the
+    /// periods, of which a pseudo-random half is inverted. Its default must be 0, which means never.
+    #[inline]
+    pub fn inverts(&self, now: Instant) -> bool {
+        (now.as_ns() / 1000)
+            .checked_div(self.get())
+            .is_some_and(|period| period.wrapping_mul(0x9e37_79b9_7f4a_7c15).count_ones().is_multiple_of(2))
     }
 
     /// Returns the current value as a `usize`.
@@ -76,6 +91,16 @@ impl Knob {
             random.range(self.range_start..self.range_end)
         }
     }
+}
+
+/// Returns the knobs that the environment sets, by name.
+#[cfg(feature = "faults")]
+fn environment_knobs() -> &'static std::collections::BTreeMap<String, u64> {
+    static KNOBS: std::sync::OnceLock<std::collections::BTreeMap<String, u64>> = std::sync::OnceLock::new();
+    let parse = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
+        Some((name.to_str()?.strip_prefix("REACTOR_KNOB_")?.to_owned(), value.to_str()?.parse().ok()?))
+    };
+    KNOBS.get_or_init(|| std::env::vars_os().filter_map(parse).collect())
 }
 
 #[cfg(all(test, feature = "simulator"))]

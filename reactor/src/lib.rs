@@ -100,7 +100,7 @@ pub use knob::Knob;
 pub use net::{DetachedStream, ListenOptions, PortReservation, RecvBuf, Shutdown, TcpListener, TcpStream};
 pub use pool_buffer::{BufferPool, PoolBuffer, ReceiveBuffer};
 pub use scheduler::SchedulingGroup;
-pub use stats::{LongPolls, Stats, ThreadTimes, stats, take_longest_poll, thread_times};
+pub use stats::{LongPolls, Stats, ThreadTimes, stats, take_longest_poll, thread_times, written_file_bytes};
 pub use task::{
     Priority, PriorityBoost, SchedulingContext, Task, boost_priority, scheduling_context, scheduling_group,
     set_scheduling_group, spawn, spawn_in_group, spawn_with_context,

@@ -45,6 +45,8 @@ crate::metrics! {
         pub(crate) task_ns: Counter,
         /// See [`ThreadTimes::in_connection_tasks`](crate::ThreadTimes::in_connection_tasks).
         pub(crate) connection_task_ns: Counter,
+        /// See [`written_file_bytes`].
+        pub(crate) written_file_bytes: Counter,
     }
     /// A snapshot of the current reactor's counters since it started. The driver fills in the I/O fields.
     #[derive(Clone, Debug, Default)]
@@ -110,6 +112,14 @@ pub fn stats() -> Stats {
         reactor.driver().fill_stats(&mut stats);
         stats
     })
+}
+
+/// Returns the bytes that the current reactor has written to files.
+///
+/// # Panics
+/// Panics if called outside a reactor.
+pub fn written_file_bytes() -> u64 {
+    executor::with(|reactor| reactor.counters.written_file_bytes.get())
 }
 
 /// Returns the task name and CPU time of the longest poll since the last call, or `None` if none exceeded

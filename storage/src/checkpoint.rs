@@ -328,7 +328,7 @@ impl CheckpointWriter {
         out.extend_from_slice(&self.part.to_le_bytes());
         out.extend_from_slice(&(payload.len() as u64).to_le_bytes());
         out.extend_from_slice(&payload);
-        let crc = crc32c::crc32c(&out[CRC_POSITION + 4..]);
+        let crc = wire::checksum::crc32c(&out[CRC_POSITION + 4..]);
         out[CRC_POSITION..CRC_POSITION + 4].copy_from_slice(&crc.to_le_bytes());
         let length = out.len() as u64;
         self.file.write_at(out.freeze(), self.position).await?;
@@ -512,7 +512,7 @@ fn next_frame(bytes: &mut Bytes) -> Option<(FrameHeader, Frame)> {
     }
     let crc = u32_at(CRC_POSITION);
     let whole = bytes.split_to(HEADER_BYTES + header.length);
-    if crc32c::crc32c(&whole[CRC_POSITION + 4..]) != crc {
+    if wire::checksum::crc32c(&whole[CRC_POSITION + 4..]) != crc {
         return None;
     }
     let mut aligned = AlignedVec::<16>::with_capacity(header.length);

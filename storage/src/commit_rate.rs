@@ -3,14 +3,20 @@
 //! All shards of a broker share a device, so they share two deadlines: until when commits count as frequent,
 //! and until when a low-volume producer counts as active. Each shard updates them about once per second.
 //! Reads of old data check the first and writeback checks the second. Nothing ever blocks on them.
+//!
+//! They also share one [`BandwidthPolicy`]. Each shard reports its use of the disk, and the one that completes a sample
+//! publishes the verdict. A shard that finds the policy locked reports later.
 
 use std::cell::Cell;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use reactor::Instant;
 
+use crate::bandwidth_policy::{BandwidthPolicy, DiskUse};
 use crate::limits::{
+    BANDWIDTH_INVERSION_US, BANDWIDTH_REPORT_INTERVAL, BANDWIDTH_SAMPLE_INTERVAL, CONGESTED_COMMIT_DELAY,
     FREQUENT_COMMITS, FREQUENT_COMMITS_WINDOW, LIGHT_COMMITS_DURATION_MIN, LIGHT_COMMITS_GAP_MAX,
     LIGHT_COMMITS_LINGER,
 };
@@ -21,6 +27,24 @@ use crate::types::Weight;
 pub struct CommitActivity {
     frequent_until_ns: AtomicU64,
     light_until_ns: AtomicU64,
+    is_bandwidth_limited: AtomicBool,
+    bandwidth: Mutex<BandwidthSampler>,
+}
+
+#[derive(Debug, Default)]
+struct BandwidthSampler {
+    policy: BandwidthPolicy,
+    sample: DiskUse,
+    sample_start: Instant,
+}
+
+/// What the appends of a shard are waiting for when a commit becomes durable.
+#[derive(Clone, Copy)]
+pub(crate) enum DiskWait {
+    /// Only for commits. `sync_time` is the lowest recent `latency`.
+    Commit { latency: Duration, sync_time: Duration },
+    /// For writeback or a checkpoint.
+    Writeback,
 }
 
 impl CommitActivity {
@@ -44,11 +68,69 @@ pub(crate) struct CommitRate {
     count: Cell<u32>,
     /// The times of the first and the latest commit in the current run of light commits.
     light_run: Cell<Option<(Instant, Instant)>>,
+    last_durable_at: Cell<Instant>,
+    /// The use of the disk since `reported_at`, apart from the written bytes.
+    unreported: Cell<DiskUse>,
+    reported_at: Cell<Instant>,
+    /// The value of [`reactor::written_file_bytes`] at that time.
+    reported_bytes: Cell<u64>,
 }
 
 impl CommitRate {
     pub(crate) fn new(activity: Arc<CommitActivity>) -> Self {
-        Self { activity, window: Cell::new(reactor::now()), count: Cell::new(0), light_run: Cell::new(None) }
+        let now = reactor::now();
+        Self {
+            activity,
+            window: Cell::new(now),
+            count: Cell::new(0),
+            light_run: Cell::new(None),
+            last_durable_at: Cell::new(now),
+            unreported: Cell::default(),
+            reported_at: Cell::new(now),
+            reported_bytes: Cell::new(0),
+        }
+    }
+
+    /// Returns whether the bandwidth of the disk limits its producers.
+    pub(crate) fn is_bandwidth_limited(&self) -> bool {
+        self.activity.is_bandwidth_limited.load(Ordering::Relaxed)
+            != BANDWIDTH_INVERSION_US.inverts(reactor::now())
+    }
+
+    /// Records a durable commit, from which the bypass has removed `saved_bytes`.
+    pub(crate) fn record_disk_use(&self, wait: DiskWait, saved_bytes: u64, now: Instant) {
+        let since_last = now.since(self.last_durable_at.replace(now));
+        let (busy, is_congested) = match wait {
+            DiskWait::Commit { latency, sync_time } => {
+                (latency.min(since_last), latency > 2 * sync_time + CONGESTED_COMMIT_DELAY)
+            }
+            DiskWait::Writeback => (since_last.min(BANDWIDTH_SAMPLE_INTERVAL), true),
+        };
+        let congested = if is_congested { busy } else { Duration::ZERO };
+        let mut unreported = self.unreported.get();
+        unreported += DiskUse { written_bytes: 0, saved_bytes, busy, congested };
+        self.unreported.set(unreported);
+        self.report_disk_use(now);
+    }
+
+    /// Adds the shard's use of the disk to the current sample, unless it has just done so.
+    pub(crate) fn report_disk_use(&self, now: Instant) {
+        if now.since(self.reported_at.get()) < BANDWIDTH_REPORT_INTERVAL {
+            return;
+        }
+        let Ok(mut sampler) = self.activity.bandwidth.try_lock() else { return };
+        self.reported_at.set(now);
+        let total_bytes = reactor::written_file_bytes();
+        let written_bytes = total_bytes - self.reported_bytes.replace(total_bytes);
+        sampler.sample += DiskUse { written_bytes, ..self.unreported.take() };
+        let interval = now.since(sampler.sample_start);
+        if interval >= BANDWIDTH_SAMPLE_INTERVAL {
+            sampler.sample_start = now;
+            let sample = std::mem::take(&mut sampler.sample);
+            let is_limited = sampler.policy.observe(sample, interval);
+            tracing::trace!(?sample, ?interval, is_limited, "sampled the disk's bandwidth");
+            self.activity.is_bandwidth_limited.store(is_limited, Ordering::Relaxed);
+        }
     }
 
     /// Returns whether any shard has recently committed for a low-volume producer.

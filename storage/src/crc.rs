@@ -2,9 +2,8 @@
 //!
 //! CRCs are polynomials over GF(2), with the coefficient of x^0 in the highest bit, as in hardware. This
 //! crate forbids `unsafe` and so cannot use PCLMULQDQ. Instead, a carry-less product is built from integer
-//! multiplications with gaps for the carries, and reduced with the CRC instruction itself. The `crc32c`
-//! crate's `combine` squares matrices, which is slower than checksumming a whole commit; see
-//! `bench_crc_combine`.
+//! multiplications with gaps for the carries, and reduced with the CRC instruction itself. The `crc-fast`
+//! crate's `checksum_combine` squares matrices, which is slower than checksumming a batch.
 
 use wire::kafka::record_batch::{BatchHeader, CRC_COVERS_FROM, HEADER_LEN};
 
@@ -76,7 +75,7 @@ pub(crate) fn combine(first: u32, second: u32, length: usize) -> u32 {
 /// Returns the CRC that a batch has after its `original` header is replaced by `header`. The batch length
 /// must not change.
 pub fn crc_with_header(header: &BatchHeader, original: &BatchHeader) -> u32 {
-    let covered = |header: &BatchHeader| crc32c::crc32c(&header.to_bytes()[CRC_COVERS_FROM..]);
+    let covered = |header: &BatchHeader| wire::checksum::crc32c(&header.to_bytes()[CRC_COVERS_FROM..]);
     // Propagate the difference between the headers through the rest of the batch.
     combine(covered(header) ^ covered(original), original.crc, original.size - HEADER_LEN)
 }
@@ -88,7 +87,7 @@ fn product(a: u32, b: u32) -> u32 {
     let (low_powers, high_powers) = ((whole >> 32) as u32, whole as u32);
     // The CRC of four bytes multiplies them by x^32 mod P. The negations undo the CRC's initial and final
     // inversion.
-    low_powers ^ !crc32c::crc32c_append(!0, &high_powers.to_le_bytes())
+    low_powers ^ !wire::checksum::crc32c_append(!0, &high_powers.to_le_bytes())
 }
 
 /// Returns the 63-bit carry-less product. Each partial factor keeps every fourth bit, so a column sums at
@@ -113,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn combine_matches_crc32c_crate() {
+    fn combine_matches_crc_fast() {
         let mut rng = Rng::with_seed(2);
         let places = (0..DIGITS).flat_map(|place| (0..RADIX).map(move |digit| digit << (place * DIGIT_BITS)));
         let mut lengths: Vec<usize> = places.chain([COMMIT_BYTES_MAX - 1]).collect();
@@ -123,7 +122,12 @@ mod tests {
             let (first, second) = (rng.u32(..), rng.u32(..));
             // For an empty second string, the crate returns the first CRC regardless of the second.
             let second = if length == 0 { 0 } else { second };
-            let expected = crc32c::crc32c_combine(first, second, length);
+            let expected = crc_fast::checksum_combine(
+                crc_fast::CrcAlgorithm::Crc32Iscsi,
+                first.into(),
+                second.into(),
+                length as u64,
+            ) as u32;
             assert_eq!(combine(first, second, length), expected, "{first:#x} {second:#x} {length}");
         }
     }

@@ -215,7 +215,7 @@ fn take_prefixed(bytes: &mut Bytes) -> Option<Bytes> {
 async fn checksum(bytes: &[u8]) -> u32 {
     let mut crc = 0;
     for step in bytes.chunks(CHECKSUM_STEP_BYTES) {
-        crc = crc32c::crc32c_append(crc, step);
+        crc = wire::checksum::crc32c_append(crc, step);
         reactor::yield_if_needed().await;
     }
     crc

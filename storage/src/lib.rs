@@ -60,7 +60,7 @@
 //! * **Carried block**: a log's partial last block, staged again as a new entry so that the ring file with
 //!   its original entries can be reclaimed.
 //! * **Drain**: to write back or carry a log's data, so that it no longer needs the commits to be reclaimed.
-//! * **Finalized**: a rolled segment is finalized once its file is synced, with its exact length and its
+//! * **Finalized**: a rolled segment is finalized once its file is synced, with its final length and its
 //!   index files.
 //! * **Generation**: distinguishes segments with the same base offset, after a truncation or compaction.
 //! * **Salvage**: when a log's segment files fail, the log goes offline, and the data that only the commit
@@ -86,6 +86,7 @@
 #![forbid(unsafe_code)]
 
 mod append;
+mod bandwidth_policy;
 mod cache_files;
 mod checkpoint;
 mod checkpointer;
@@ -117,6 +118,7 @@ mod lost_segments;
 mod maintenance;
 mod memory_logs;
 mod options;
+mod page_cache_policy;
 pub mod producer_state;
 mod read;
 mod recovery;

@@ -67,13 +67,37 @@ pub const COMMIT_LATENCY_PERIOD: Duration = Duration::from_secs(10);
 /// Maximum bytes that may be staged but not yet submitted when a heavy append is admitted: two commits. With
 /// a single commit, two producers sending 64 MB requests reached only two thirds of the throughput.
 pub const HEAVY_BACKLOG_BYTES: Knob = Knob::new("HEAVY_AHEAD_BYTES", 2 << 20, 0..100_000);
-/// Default for the unflushed bytes of one log at which its large batches bypass the commit log. With
-/// less, the sync of its segment costs more than the second write.
-pub const BYPASS_BYTES_MIN: u64 = 512 << 10;
-/// Fraction of that threshold that a log must contribute to a group. A batch of nearly 128 KiB suffices.
+/// Default for the unflushed bytes of one log at which its large batches bypass the commit log. No log reaches it,
+/// because on a disk with spare bandwidth the syncs of the segments cost more than the second write.
+pub const BYPASS_BYTES_MIN: u64 = u64::MAX;
+/// Fraction of that threshold that a log must contribute to a group.
 pub const BYPASS_JOIN_DIVISOR: u64 = 5;
 /// Fraction of that threshold from which a batch counts as large.
 pub const BYPASS_BATCH_DIVISOR: u64 = 16;
+/// Replaces that threshold and its share of a group while the disk's bandwidth is the limit.
+pub const BYPASS_LIMITED_BYTES_MIN: u64 = 2 * BLOCK;
+/// The interval at which the shards of a disk decide whether its bandwidth is the limit. It spans several periods
+/// of a cgroup's or a cloud volume's throttling.
+pub const BANDWIDTH_SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
+/// The interval at which a shard that commits adds its part to that sample.
+pub const BANDWIDTH_REPORT_INTERVAL: Duration = Duration::from_millis(10);
+/// A commit counts as congested if it takes this much longer than two syncs.
+pub const CONGESTED_COMMIT_DELAY: Duration = Duration::from_millis(2);
+/// The number of samples that start a trial of the bypass, that judge it, and that end the bypass.
+pub const BANDWIDTH_CONFIRMATIONS: u32 = 3;
+/// The number of samples after which a trial ends if the bypass has not taken effect.
+pub const BANDWIDTH_TRIAL_SAMPLES_MAX: u32 = 16;
+/// The factor by which a trial must raise the throughput.
+pub const BANDWIDTH_GAIN_MIN: f64 = 1.15;
+/// The factors within which the bypass then stays on. It can only double the throughput, so a higher one means that the
+/// disk has become faster.
+pub const BANDWIDTH_GAIN_KEPT: std::ops::Range<f64> = 0.85..2.5;
+/// The shortest and the longest time for which the result of a trial holds.
+pub const BANDWIDTH_BACKOFF: std::ops::Range<Duration> = Duration::from_secs(4)..Duration::from_secs(64);
+/// The factor by which that time grows when a trial has the same result as the last one.
+pub const BANDWIDTH_BACKOFF_FACTOR: u32 = 4;
+/// Lets tests [invert](Knob::inverts) the verdict on the disk's bandwidth.
+pub const BANDWIDTH_INVERSION_US: Knob = Knob::new("BANDWIDTH_INVERSION_US", 0, 300..20_000);
 /// Multiple of [`HEAVY_BACKLOG_BYTES`] up to which large batches are staged while a bypass group is written
 /// and no low-volume producer is active.
 pub const BYPASS_BACKLOG_FACTOR: usize = 4;
@@ -138,6 +162,16 @@ pub const GROW_THRESHOLD_DIVISOR: u64 = 8;
 pub const CHECKPOINT_LAG_EIGHTHS: u64 = 5;
 /// Number of commits that the sync probe times at startup.
 pub const PROBE_COMMITS: usize = 16;
+/// The commit rate above which a shard writes segments directly. Below it, the page cache costs 2% of a core.
+pub const BUSY_BYTES_PER_SECOND: u64 = 16 << 20;
+/// The excess over that rate at which direct writes start, and the most excess that is remembered.
+pub const BUSY_BACKLOG_BYTES: std::ops::Range<u64> = 4 << 20..64 << 20;
+/// How long a log must have been read behind the tail cache before a busy shard writes it through the page cache.
+pub const LAGGING_READS_DURATION_MIN: Duration = Duration::from_secs(1);
+/// How long that continues after the last such read.
+pub const LAGGING_READS_HOLD: Duration = Duration::from_secs(30);
+/// Lets tests [invert](Knob::inverts) the choice between buffered and direct segment writes.
+pub const SEGMENT_WRITES_INVERSION_US: Knob = Knob::new("SEGMENT_WRITES_INVERSION_US", 0, 300..20_000);
 /// Maximum size of one write to a segment.
 pub const SEGMENT_WRITE_BYTES: usize = 1 << 20;
 const _: () = assert!(SEGMENT_WRITE_BYTES <= reactor::limits::FIXED_BUFFER_BYTES);
@@ -275,8 +309,9 @@ pub const HOLES_MAX: Knob = Knob::new("HOLES_MAX", 128, 1..20);
 pub const HOLE_PROBE_BLOCKS: Knob = Knob::new("HOLE_PROBE_BLOCKS", 64, 1..4);
 /// The largest hole that its first reader loads back into the page cache.
 pub const REFILLED_HOLE_BYTES_MAX: u64 = 16 << 20;
-/// How long a validated range of a segment is trusted while it appears to stay in the page cache.
-pub const VALIDATION_TTL: Duration = Duration::from_secs(60);
+/// How long a validated range of a segment is trusted while it appears to stay in the page cache. Written bytes are
+/// trusted for at least half of this time, which is thus the lag up to which a consumer costs no copy.
+pub const VALIDATION_TTL: Duration = Duration::from_secs(300);
 /// Minimum bytes charged to the scrubber's rate limit for one read. This limits its I/O operations per second
 /// when partitions are small.
 pub const SCRUB_READ_COST_BYTES_MIN: usize = 64 << 10;
@@ -297,6 +332,12 @@ pub const FIRST_READ_BUFFERS_MAX: usize = 16;
 /// Size from which a first read uses direct I/O even if commits are rare. Smaller reads rely on the page cache to
 /// combine them into larger device requests.
 pub const DIRECT_READ_BYTES_MIN: u64 = 512 << 10;
+/// The number of readers behind a large read from which it fills the page cache, at the cost of three direct reads.
+pub const CACHE_FILL_FOLLOWERS_MIN: usize = 3;
+/// Maximum number of readers whose position is tracked per cached segment.
+pub const READER_POSITIONS_MAX: usize = 16;
+/// The time without a read after which a reader no longer counts as one of those.
+pub const READER_POSITION_TTL: Duration = Duration::from_secs(2);
 /// Size of one extent of readahead, in blocks.
 pub const READ_AHEAD_EXTENT_BLOCKS: Knob =
     Knob::new("READ_AHEAD_EXTENT_BLOCKS", reactor::limits::READ_BUFFER_BYTES as u64 / BLOCK, 1..4);

@@ -34,6 +34,7 @@ use reactor::injected_bugs::{InjectedBug, is_injected};
 use crate::data_dir::age_clock::ClockReading;
 use crate::limits::{BLOCK, READ_PARTS_MAX};
 use crate::options::{LogConfig, Replicas};
+use crate::page_cache_policy::LaggingReads;
 use crate::producer_state::{ProducerBatch, ProducerBudget, ProducerState};
 use crate::types::{LeaderEpoch, LogId, Lsn, Offset, SegmentBase, SegmentId, Timestamp};
 use cleaner_state::CleanerState;
@@ -56,6 +57,7 @@ pub(crate) struct LogCell {
     pub(crate) id: LogId,
     pub(crate) core: RefCell<LogCore>,
     pub(crate) moves: moves::MoveState,
+    pub(crate) lagging_reads: Cell<LaggingReads>,
     /// Notified when the readable range or the log start offset advances, or the log is deleted.
     watchers: Cell<Watchers>,
     /// Whether the readable range has grown since the watchers were last notified.
@@ -202,6 +204,7 @@ impl LogCell {
             id,
             core: RefCell::new(core),
             moves: moves::MoveState::default(),
+            lagging_reads: Cell::default(),
             watchers: Cell::default(),
             grown: Cell::new(false),
             last_retained_sequence: Cell::new(0),

@@ -26,6 +26,9 @@ pub enum DirectIo {
 /// How appended batches are written to segment files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SegmentWrites {
+    /// Directly if the shard writes much and nobody reads the log behind the tail cache, and otherwise through the
+    /// page cache.
+    Auto,
     /// Through the page cache, from which recent batches are then read.
     Buffered,
     /// With `O_DIRECT`, which saves a copy, but leaves readers only the tail cache and the disk. This has no effect
@@ -73,7 +76,9 @@ pub struct StoreOptions {
     /// The size of each additional ring file. The first of them may be created as two halves.
     pub ring_file_bytes: u64,
     /// The unflushed bytes of one log at which its large batches are written straight to its segment,
-    /// instead of through the commit log. `None` disables that, as does [`DirectIo::Off`].
+    /// instead of through the commit log. The default is never reached, but a few blocks suffice while the disk's
+    /// bandwidth is the limit. `None` disables
+    /// that, as does [`DirectIo::Off`].
     pub bypass_bytes_min: Option<u64>,
     /// The dirty budget: appends wait while more than this many bytes await writeback.
     pub dirty_bytes: u64,
@@ -136,7 +141,7 @@ impl StoreOptions {
             presence: ShardPresence::MayBeNew,
             is_clustered: false,
             direct: DirectIo::Required,
-            segment_writes: SegmentWrites::Buffered,
+            segment_writes: SegmentWrites::Auto,
             sync: SyncMode::Auto,
             producer_bytes_max: PRODUCER_BYTES_MAX,
             index_bytes_max: None,
@@ -147,11 +152,6 @@ impl StoreOptions {
             shared_sync_files_min: SHARED_SYNC_FILES_MIN,
             fail_commits_from: None,
         }
-    }
-
-    /// Returns whether segments are written through the page cache.
-    pub(crate) fn buffers_segments(&self) -> bool {
-        self.segment_writes == SegmentWrites::Buffered || self.direct == DirectIo::Off
     }
 
     /// Returns the directory of this shard's checkpoints.

@@ -73,7 +73,7 @@ use crate::limits::{
 };
 use crate::log_state::LogCell;
 use crate::log_state::index_budget::IndexBudget;
-use crate::options::{Catalog, DirectIo, ShardPresence, StoreOptions};
+use crate::options::{Catalog, DirectIo, SegmentWrites, ShardPresence, StoreOptions};
 use crate::producer_state::ProducerBudget;
 use crate::shard_state::SyncProbe;
 use crate::shard_state::handovers::Handovers;
@@ -364,7 +364,10 @@ fn limits(options: &StoreOptions, method: SyncMethod, smallest: u64) -> CommitLi
         file_bytes_max: first.max(file),
         dirty_bytes: options.dirty_bytes,
         tail_bytes: options.tail_bytes,
-        buffers_segments: options.buffers_segments(),
+        segment_writes: match options.direct {
+            DirectIo::Required => options.segment_writes,
+            DirectIo::Off => SegmentWrites::Buffered,
+        },
         // A quarter of the smallest file, rounded down to whole blocks.
         commit_bytes_max: (smallest / 4 / BLOCK as usize * BLOCK as usize).min(COMMIT_BYTES_MAX),
         in_flight_max: if one_by_one { 1 } else { COMMITS_IN_FLIGHT_MAX },

@@ -91,7 +91,7 @@ impl Progress {
         let fields =
             [MAGIC, self.started_ms as u64, self.completed_ms as u64, self.log.0, self.offset.0 as u64];
         let mut bytes = fields.map(u64::to_le_bytes).concat();
-        bytes.extend(u64::from(crc32c::crc32c(&bytes)).to_le_bytes());
+        bytes.extend(u64::from(wire::checksum::crc32c(&bytes)).to_le_bytes());
         bytes
     }
 

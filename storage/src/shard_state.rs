@@ -13,6 +13,7 @@ mod holes;
 pub(crate) mod memory_logs;
 pub(crate) mod metrics;
 pub(crate) mod read_ahead;
+mod reader_positions;
 pub(crate) mod removals;
 pub(crate) mod rolled_segments;
 pub(crate) mod scrubber;

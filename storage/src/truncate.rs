@@ -4,8 +4,8 @@
 //! point ends there, later segments are deleted, and the log continues in a segment of the next generation,
 //! which has its own files. A truncation therefore waits for neither a checkpoint nor writeback, and
 //! truncations of many logs share a commit. A concurrent reader or writer either sees the right bytes or
-//! finds that they have left the log. The one exception is a file range returned earlier that covers
-//! truncated bytes: it may be short or end in zeros, so a replica must validate what it receives.
+//! finds that they have left the log. A file range that was returned earlier and covers truncated bytes either
+//! still has them or is short, which ends its connection (see [`file_length`](crate::writeback::file_length)).
 //!
 //! For crash safety, a truncation proceeds in this order:
 //!

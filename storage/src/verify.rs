@@ -178,7 +178,7 @@ impl Log {
             let length = u64::from(file.count) * aborted_file::ENTRY_BYTES as u64;
             let path = aborted_file::path(&self.dir(), file.number);
             let cause = match self.read_from_device(&path, 0..length).await {
-                Ok(bytes) if crc32c::crc32c(&bytes) == file.crc => {
+                Ok(bytes) if wire::checksum::crc32c(&bytes) == file.crc => {
                     at = file.end_offset;
                     continue;
                 }

@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 pub mod amqp;
+pub mod checksum;
 pub mod kafka;
 pub mod limits;
 pub mod scram;

@@ -133,7 +133,7 @@ fn fix_length_and_crc(mut bytes: Vec<u8>) -> Bytes {
     if bytes.len() >= HEADER_LEN {
         let length = (bytes.len() - 12) as i32;
         bytes[8..12].copy_from_slice(&length.to_be_bytes());
-        let crc = crc32c::crc32c(&bytes[21..]);
+        let crc = wire::checksum::crc32c(&bytes[21..]);
         bytes[17..21].copy_from_slice(&crc.to_be_bytes());
     }
     Bytes::from(bytes)

@@ -31,7 +31,7 @@ pub fn seal(contents: &[u8]) -> Bytes {
     sealed.extend_from_slice(contents);
     (contents.len() as u32).write(&mut sealed);
     sealed.extend_from_slice(MAGIC_AND_VERSION);
-    crc32c::crc32c(&sealed).write(&mut sealed);
+    wire::checksum::crc32c(&sealed).write(&mut sealed);
     sealed.into()
 }
 
@@ -39,7 +39,7 @@ pub fn seal(contents: &[u8]) -> Bytes {
 pub fn unseal(key: &str, sealed: Bytes) -> Result<Bytes, BucketError> {
     match sealed.split_last_chunk().filter(|_| sealed.len() >= TRAILER_BYTES) {
         None => Err(BucketError::corrupt(key, "it is truncated")),
-        Some((covered, crc)) if crc32c::crc32c(covered) != u32::from_be_bytes(*crc) => {
+        Some((covered, crc)) if wire::checksum::crc32c(covered) != u32::from_be_bytes(*crc) => {
             Err(BucketError::corrupt(key, "its checksum does not match"))
         }
         Some((covered, _)) if !covered.ends_with(MAGIC_AND_VERSION) => {

@@ -89,7 +89,7 @@ impl Footer {
     /// Decodes the last `entry.footer_bytes` bytes of an object.
     pub fn decode(entry: &ObjectEntry, sealed: Bytes) -> Result<Self, BucketError> {
         let contents = unseal(&entry.key, sealed)?;
-        if crc32c::crc32c(&contents) != entry.footer_crc {
+        if wire::checksum::crc32c(&contents) != entry.footer_crc {
             return Err(BucketError::corrupt(&entry.key, "it is not the object that the manifest lists"));
         }
         Self::from_bytes(&entry.key, &contents)
@@ -202,7 +202,7 @@ impl ObjectBuilder {
         footer.aborted = aborted.into_iter().filter(overlaps).collect();
         let contents = footer.to_bytes();
         let sealed = seal(&contents);
-        let (footer_bytes, footer_crc) = (sealed.len() as u32, crc32c::crc32c(&contents));
+        let (footer_bytes, footer_crc) = (sealed.len() as u32, wire::checksum::crc32c(&contents));
         let bytes = batch_bytes + u64::from(footer_bytes);
         parts.push(sealed);
         let entry = ObjectEntry { key, start, end, bytes, footer_bytes, footer_crc, max_timestamp };
@@ -218,7 +218,7 @@ impl ObjectBuilder {
             end: self.end,
             position: block.position,
             bytes: block.bytes + batch.len() as u32,
-            crc: crc32c::crc32c_append(block.crc, batch),
+            crc: wire::checksum::crc32c_append(block.crc, batch),
             max_timestamp: block.max_timestamp.max(header.max_timestamp),
             is_flagged: block.is_flagged || header.attributes.is_flagged() || header.is_empty_batch(),
         });
@@ -232,7 +232,7 @@ impl ObjectBuilder {
 pub fn verify_blocks(key: &str, blocks: &[Block], data: &[Bytes]) -> Result<(), BucketError> {
     for (index, block) in blocks.iter().enumerate() {
         let is_intact =
-            |data: &Bytes| data.len() == block.bytes as usize && crc32c::crc32c(data) == block.crc;
+            |data: &Bytes| data.len() == block.bytes as usize && wire::checksum::crc32c(data) == block.crc;
         if !data.get(index).is_some_and(is_intact) {
             let reason = format!("the checksum of the block before offset {} does not match", block.end);
             return Err(BucketError::corrupt(key, reason));

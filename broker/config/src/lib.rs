@@ -533,7 +533,7 @@ fn check_direct_io(settings: &Settings, store: &StoreSettings) -> Result<(), Con
         return Ok(());
     }
     if store.segment_writes == store::SegmentWritesSetting::Direct {
-        let reason = "must be buffered with storage.o_direct=false";
+        let reason = "must be auto or buffered with storage.o_direct=false";
         return Err(invalid_setting(settings, "storage.segment.writes", "direct", reason));
     }
     if let Some(bytes) = store.commit_bypass_min_bytes.filter(|bytes| *bytes > 0) {

@@ -17,6 +17,8 @@ choice! {
 choice! {
     /// How records are written to segment files.
     pub enum SegmentWritesSetting {
+        /// As the load and the readers of each partition suggest.
+        Auto = "auto",
         /// Through the page cache.
         Buffered = "buffered",
         /// With `O_DIRECT`.
@@ -46,10 +48,11 @@ settings! {
         /// The directory for the commit logs, for placing them on a separate device. Defaults to the data
         /// directory.
         "commit.log.dir" => commit_log_dir: Option<String> = None, check: Check::NotEmpty;
-        /// The bytes of large batches that must be waiting for one partition for them to be written straight to
-        /// its segment file, instead of to the commit log first. This halves their disk writes and is equally
-        /// durable, but takes an additional sync. A batch is large from 1/16 of this size. 0 disables the bypass.
-        /// Defaults to 524288, or to 0 if commit.log.dir is set. The bypass requires O_DIRECT.
+        /// When batches are written straight to their segment file, instead of to the commit log first. This halves
+        /// their disk writes and is equally durable, but takes additional syncs. If not set, the broker does so while
+        /// the disk's bandwidth is the limit. With a size, it also does whenever that many bytes of large batches are
+        /// waiting for one partition; a batch is large from 1/16 of this size. 0 disables the bypass, and is the
+        /// default if commit.log.dir is set. The bypass requires O_DIRECT.
         "commit.bypass.min.bytes" => commit_bypass_min_bytes: Option<u64> = None, check: Check::AtLeast(0);
         /// How commit log writes are synced. auto: measure both methods at startup and use the faster.
         /// fdatasync: a write followed by fdatasync. dsync: a single synchronous write.
@@ -95,8 +98,9 @@ settings! {
         "storage.o_direct" => o_direct: Option<bool> = None;
         /// How records are written to segment files. buffered: through the page cache, from which consumers that
         /// lag are served without a copy. direct: with O_DIRECT, which saves a copy of every byte, but consumers
-        /// that lag beyond the tail cache read from the disk. Both are equally durable.
-        "storage.segment.writes" => segment_writes: SegmentWritesSetting = Some("buffered"),
+        /// that lag beyond the tail cache read from the disk. auto: direct while the shard writes more than 16 MiB/s,
+        /// except for partitions with a lagging consumer. All are equally durable.
+        "storage.segment.writes" => segment_writes: SegmentWritesSetting = Some("auto"),
             check: Check::OneOf(SegmentWritesSetting::WORDS);
         /// Whether the broker may initialize an empty log.dirs as a new data directory. An unmounted disk
         /// also looks empty, so set this to false once the broker has data: it then fails to start if the

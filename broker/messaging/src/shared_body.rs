@@ -36,7 +36,7 @@ pub struct BodyReference {
 impl SharedBodies {
     /// Returns the copy of `body`. If there is none yet, makes one and keeps the result of `charge` with it.
     pub fn share(&self, body: &[u8], charge: impl FnOnce() -> Option<Charge>) -> Rc<SharedBody> {
-        let fingerprint = (body.len(), crc32c::crc32c(body));
+        let fingerprint = (body.len(), wire::checksum::crc32c(body));
         let known = self.0.borrow().get(&fingerprint).and_then(Weak::upgrade);
         known.filter(|known| known.bytes == body).unwrap_or_else(|| {
             let bytes = Bytes::copy_from_slice(body);
@@ -101,7 +101,7 @@ mod tests {
     fn only_equal_bodies_are_shared_even_if_their_checksums_collide() {
         // All strings that end with their own CRC have the same CRC.
         let [one, two] =
-            [b"one", b"two"].map(|text| [&text[..], &crc32c::crc32c(text).to_le_bytes()].concat());
+            [b"one", b"two"].map(|text| [&text[..], &wire::checksum::crc32c(text).to_le_bytes()].concat());
         let bodies = SharedBodies::default();
         let [first, again, other] = [&one, &one, &two].map(|body| bodies.share(body, || None));
         assert!(Rc::ptr_eq(&first, &again));

@@ -56,7 +56,7 @@ impl QuotaBuckets {
 
     /// Returns the shard that tracks `account`.
     pub fn shard_of(account: &str, shards: u32) -> ShardId {
-        ShardId(crc32c::crc32c(account.as_bytes()) % shards)
+        ShardId(wire::checksum::crc32c(account.as_bytes()) % shards)
     }
 
     /// Charges `amount` to an account whose quota is set to `rate`, and returns the throttle time.

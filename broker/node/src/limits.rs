@@ -110,6 +110,10 @@ pub const STORED_SHARE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// How often the load of every shard is sampled for automatic moves.
 pub const LOAD_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// Replaces that interval while a shard has [`BUSY_LOAD`]. It spans several periods of a CPU quota.
+pub const BUSY_SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
+/// The fraction of its CPU time or commit capacity from which a shard may have become saturated during the sample.
+pub const BUSY_LOAD: f32 = 0.25;
 /// How long one sample may take before it is discarded.
 pub const LOAD_SAMPLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The fraction of a resource from which a shard is near its limit.
@@ -122,17 +126,17 @@ pub const MOVE_GAIN_MIN: f32 = 0.1;
 pub const SPARE_CPUS_MIN: f64 = 0.5;
 /// The lightest partitions of a saturated shard stay there, as long as they add up to this share of its partitions' load.
 pub const LIGHT_PARTITIONS_SHARE: f32 = 0.01;
-/// The number of samples for which a partition is not moved again automatically.
-pub const MOVED_REST_SAMPLES: u64 = 60;
-/// The number of samples after which a failed automatic move may be tried again.
-pub const FAILED_MOVE_REST_SAMPLES: u64 = 5;
-/// The most samples that pass between two measurements of the partitions of a shard that no move can relieve.
-pub const PROFILE_BACKOFF_SAMPLES_MAX: u64 = 7;
+/// How long a partition is not moved again automatically.
+pub const MOVED_REST: Duration = Duration::from_secs(60);
+/// The time after which a failed automatic move may be tried again.
+pub const FAILED_MOVE_REST: Duration = Duration::from_secs(5);
+/// The longest pause between two measurements of the partitions of a shard that no move can relieve.
+pub const PROFILE_BACKOFF_MAX: Duration = Duration::from_secs(7);
 /// The number of a shard's heaviest partitions that are considered for a move, and thus the most that move at once.
 pub const PROFILED_PARTITIONS_MAX: usize = 1_024;
 /// When the CPU time of a shard is divided among its partitions, an appended record counts like this many bytes.
 pub const RECORD_WORK_BYTES: u64 = 256;
-/// The bytes per sample below which the partitions of a shard cannot be the cause of its CPU or commit load.
+/// The bytes per second below which the partitions of a shard cannot be the cause of its CPU or commit load.
 pub const ACTIVE_WORK_BYTES_MIN: u64 = 32 << 10;
 
 #[cfg(test)]

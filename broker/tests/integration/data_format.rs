@@ -110,7 +110,7 @@ fn recorded_data_and_backups_are_read() {
             let options = ["--exclude=reserve", "--exclude=lock", "--owner=0", "--group=0", "--sort=name"];
             tar(source.path(), &[&options[..], &["-czf", &fixture, "."]].concat());
         }
-        let crc = crc32c::crc32c(&fs::read(&fixture).unwrap());
+        let crc = wire::checksum::crc32c(&fs::read(&fixture).unwrap());
         assert!(crc == expected_crc, "{fixture} has the checksum {crc:#x}; a fixture is recorded only once");
         let dir = tempfile::tempdir().unwrap();
         tar(dir.path(), &["-xzf", &fixture]);

@@ -133,8 +133,7 @@ pub(crate) fn writeback_without_space() -> Fault {
 fn config(random: &Random, seed: u64, moves: Moves) -> BrokerConfig {
     let mut settings = Settings::default();
     let commit_log_bytes = random.range(6..33) * (64 << 10);
-    let segment_writes =
-        Random::new(seed, "segment writes").pick(&["buffered", "buffered", "buffered", "direct"]);
+    let segment_writes = Random::new(seed, "segment writes").pick(&["auto", "auto", "buffered", "direct"]);
     let overrides = [
         ("listeners", "PLAINTEXT://127.0.0.1:9092".to_owned()),
         ("log.dirs", "/data".to_owned()),

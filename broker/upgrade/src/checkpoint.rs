@@ -207,7 +207,7 @@ impl Checkpoint {
             let payload = archive::encode(&frame);
             header[8..12].copy_from_slice(&NEW_VERSION.to_le_bytes());
             header[40..].copy_from_slice(&(payload.len() as u64).to_le_bytes());
-            let crc = crc32c::crc32c_append(crc32c::crc32c(&header[16..]), &payload);
+            let crc = wire::checksum::crc32c_append(wire::checksum::crc32c(&header[16..]), &payload);
             header[12..16].copy_from_slice(&crc.to_le_bytes());
             file.append(&header)?;
             file.append(&payload)?;
@@ -318,5 +318,5 @@ fn first_frame(bytes: &[u8]) -> Option<&[u8]> {
     let header =
         bytes.get(..HEADER_BYTES).filter(|it| it.starts_with(MAGIC) && u32_at(it, 8) == OLD_VERSION)?;
     let frame = bytes.get(..usize::try_from(u64_at(header, 40)).ok()?.checked_add(HEADER_BYTES)?)?;
-    (crc32c::crc32c(&frame[16..]) == u32_at(header, 12)).then_some(frame)
+    (wire::checksum::crc32c(&frame[16..]) == u32_at(header, 12)).then_some(frame)
 }

@@ -165,7 +165,7 @@ impl Writer<'_, '_> {
             segment.indexes = Some(Indexes { offsets: index, ..Indexes::default() });
         } else if has_changed {
             // The time index file has no positions, and stays valid.
-            let checks = [index.len() as u32, crc32c::crc32c(&index)].map(u32::to_le_bytes);
+            let checks = [index.len() as u32, wire::checksum::crc32c(&index)].map(u32::to_le_bytes);
             let content = [&index[..], &[0xff; 12], b"CLix", checks.as_flattened()].concat();
             self.staging.write(&path_of(self.dir, segment, "index"), &content)?;
         }

@@ -364,7 +364,7 @@ impl CommitLog {
 
     /// Returns whether any append is waiting for capacity that maintenance can free.
     pub(crate) fn needs_capacity(&self) -> bool {
-        Weight::ALL.into_iter().any(|weight| self.inner.waits_for_capacity(weight))
+        self.inner.needs_capacity()
     }
 
     /// Returns whether any append is waiting for ring space, which only a checkpoint can free.
@@ -464,6 +464,11 @@ impl Inner {
             let overtaken = &self.overtaken_bytes[other as usize];
             overtaken.set(overtaken.get() + bytes as u64);
         }
+    }
+
+    /// See [`CommitLog::needs_capacity`].
+    pub(super) fn needs_capacity(&self) -> bool {
+        Weight::ALL.into_iter().any(|weight| self.waits_for_capacity(weight))
     }
 
     /// Returns whether an append of this weight is waiting for ring space or for writeback.

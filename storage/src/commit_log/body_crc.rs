@@ -53,14 +53,14 @@ impl BodyCrc {
             return;
         }
         let covered = range.start + CRC_COVERS_FROM;
-        let before = crc32c::crc32c_append(self.crc, &buffer[self.position..covered]);
+        let before = wire::checksum::crc32c_append(self.crc, &buffer[self.position..covered]);
         self.crc = combine(before, header.crc, range.end - covered);
         self.position = range.end;
     }
 
     /// Returns the CRC of all entries in `buffer`, which must end with the last entry.
     pub(super) fn finish(self, buffer: &[u8]) -> u32 {
-        crc32c::crc32c_append(self.crc, &buffer[self.position..])
+        wire::checksum::crc32c_append(self.crc, &buffer[self.position..])
     }
 }
 
@@ -125,7 +125,7 @@ mod tests {
                     known += u64::from(body.position == buffer.len());
                 }
             }
-            assert_eq!(body.finish(&buffer), crc32c::crc32c(&buffer[HEADER_BYTES..]), "seed {seed}");
+            assert_eq!(body.finish(&buffer), wire::checksum::crc32c(&buffer[HEADER_BYTES..]), "seed {seed}");
         }
         assert!(known > 500, "{known}");
     }
@@ -159,7 +159,11 @@ mod tests {
             let (mut body, mut buffer) = (BodyCrc::new(), vec![0; HEADER_BYTES + 56]);
             put(&mut body, &mut buffer, &batch, &header, &mut rng);
             assert_eq!(body.position == buffer.len(), length >= CRC_COMBINE_BYTES_MIN, "length {length}");
-            assert_eq!(body.finish(&buffer), crc32c::crc32c(&buffer[HEADER_BYTES..]), "length {length}");
+            assert_eq!(
+                body.finish(&buffer),
+                wire::checksum::crc32c(&buffer[HEADER_BYTES..]),
+                "length {length}"
+            );
         }
     }
 
@@ -170,7 +174,7 @@ mod tests {
         header.crc ^= 1;
         let (mut body, mut buffer) = (BodyCrc::new(), vec![0; HEADER_BYTES]);
         put(&mut body, &mut buffer, &batch, &header, &mut rng);
-        assert_eq!(body.finish(&buffer), crc32c::crc32c(&buffer[HEADER_BYTES..]));
+        assert_eq!(body.finish(&buffer), wire::checksum::crc32c(&buffer[HEADER_BYTES..]));
     }
 
     #[test]
@@ -182,6 +186,6 @@ mod tests {
         batch[at] ^= 1 << rng.u64(..8);
         let (mut body, mut buffer) = (BodyCrc::new(), vec![0; HEADER_BYTES]);
         put(&mut body, &mut buffer, &batch, &header, &mut rng);
-        assert_ne!(body.finish(&buffer), crc32c::crc32c(&buffer[HEADER_BYTES..]));
+        assert_ne!(body.finish(&buffer), wire::checksum::crc32c(&buffer[HEADER_BYTES..]));
     }
 }

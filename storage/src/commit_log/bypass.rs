@@ -13,6 +13,10 @@
 //!
 //! A group costs one sync per log. There is one group at a time, so the slower the device is, the more data
 //! accumulates for each sync of the next one.
+//!
+//! While the disk's [bandwidth is the limit](crate::bandwidth_policy), almost every batch counts as large. Otherwise,
+//! none does unless a threshold is configured. The verdict only selects the candidates for later groups, so it can
+//! change at any time.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -24,10 +28,10 @@ use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::sync::{Notify, Semaphore};
 
 use super::reference::abridge;
-use super::{CommitLimits, CommitLog, InFlight, Inner, SealedCommit, State};
+use super::{CommitLog, InFlight, Inner, SealedCommit, State};
 use crate::limits::{
     BLOCK, BYPASS_BACKLOG_FACTOR, BYPASS_BATCH_DIVISOR, BYPASS_GROUP_COMMITS_MAX, BYPASS_IDLE_TIMEOUT,
-    BYPASS_JOIN_DIVISOR, BYPASS_LOGS_MAX, HEAVY_BACKLOG_BYTES,
+    BYPASS_JOIN_DIVISOR, BYPASS_LIMITED_BYTES_MIN, BYPASS_LOGS_MAX, HEAVY_BACKLOG_BYTES, SECTOR,
 };
 use crate::log_state::tail::LogPosition;
 use crate::log_state::{Health, LogCell};
@@ -75,6 +79,17 @@ struct Candidate {
     is_backlogged: bool,
 }
 
+/// The sizes from which the bypass is worth its syncs.
+#[derive(Clone, Copy)]
+struct Thresholds {
+    /// The unflushed bytes of a log that justify a group.
+    backlog_bytes: u64,
+    /// The bytes with which a log joins a group.
+    run_bytes: u64,
+    /// The size from which a batch is large.
+    batch_bytes: u64,
+}
+
 /// The bypass state of a commit log.
 #[derive(Default)]
 pub(super) struct Bypass {
@@ -106,7 +121,7 @@ impl Bypass {
 
     /// Returns the runs of the commits up to `last` if they are worth a group, given the total size of those
     /// commits. Also requests the preparation of segments.
-    fn plan(&self, last: u64, total_bytes: usize, bytes_min: u64) -> Option<Vec<Run>> {
+    fn plan(&self, last: u64, total_bytes: usize, run_bytes_min: u64) -> Option<Vec<Run>> {
         let mut sums: BTreeMap<(LogId, SegmentId), Candidate> = BTreeMap::new();
         for next in self.candidates.borrow().iter().take_while(|candidate| candidate.sequence <= last) {
             let sum = sums.entry((next.log, next.end.segment)).or_insert(Candidate { bytes: 0, ..*next });
@@ -114,7 +129,7 @@ impl Bypass {
             sum.bytes += next.bytes;
             sum.is_backlogged |= next.is_backlogged;
         }
-        sums.retain(|_, sum| sum.bytes >= bytes_min / BYPASS_JOIN_DIVISOR);
+        sums.retain(|_, sum| sum.bytes >= run_bytes_min);
         let bytes: u64 = sums.values().filter(|sum| sum.is_backlogged).map(|sum| sum.bytes).sum();
         if bytes < total_bytes as u64 / 2 {
             return None;
@@ -142,13 +157,6 @@ impl Bypass {
     }
 }
 
-impl CommitLimits {
-    /// Returns whether a batch of this size counts towards a group.
-    fn may_bypass(&self, batch_bytes: usize) -> bool {
-        self.bypass_bytes_min.is_some_and(|min| batch_bytes as u64 >= min / BYPASS_BATCH_DIVISOR)
-    }
-}
-
 impl SealedCommit {
     /// Returns the number of bytes that the commit takes in the ring.
     pub(super) fn ring_bytes(&self) -> usize {
@@ -157,12 +165,29 @@ impl SealedCommit {
 }
 
 impl Inner {
+    /// Returns the current thresholds, or `None` if the bypass is disabled.
+    fn bypass_thresholds(&self) -> Option<Thresholds> {
+        let bytes = self.limits.bypass_bytes_min?;
+        let (run_bytes, batch_bytes) = (bytes / BYPASS_JOIN_DIVISOR, bytes / BYPASS_BATCH_DIVISOR);
+        Some(if self.rate.is_bandwidth_limited() {
+            Thresholds {
+                backlog_bytes: bytes.min(BYPASS_LIMITED_BYTES_MIN),
+                run_bytes: run_bytes.min(BYPASS_LIMITED_BYTES_MIN),
+                // A reference replaces at least a sector.
+                batch_bytes: batch_bytes.min(SECTOR as u64),
+            }
+        } else {
+            Thresholds { backlog_bytes: bytes, run_bytes, batch_bytes }
+        })
+    }
+
     /// Records that the commit `sequence` has `bytes` of a log that end at `end`.
     pub(super) fn add_bypass_candidate(&self, sequence: u64, cell: &LogCell, end: LogPosition, bytes: usize) {
-        let Some(bytes_min) = self.limits.bypass_bytes_min.filter(|_| self.limits.may_bypass(bytes)) else {
+        let bytes = bytes as u64;
+        let Some(thresholds) = self.bypass_thresholds().filter(|min| bytes >= min.batch_bytes) else {
             return;
         };
-        let bytes = bytes as u64;
+        let bytes_min = thresholds.backlog_bytes;
         let mut is_backlogged = cell.core.borrow().unflushed_bytes() >= bytes_min;
         // The backlog of a producer vanishes for a moment whenever a group is acknowledged.
         if let Some(log) = self.bypass.logs.borrow().get(&cell.id) {
@@ -184,7 +209,7 @@ impl Inner {
     /// backlog makes the next one more efficient, unless a low-volume producer would have to wait for it.
     pub(super) fn backlog_bytes_max(&self, bytes: usize) -> usize {
         let is_long = self.bypass.is_holding()
-            && self.limits.may_bypass(bytes)
+            && self.bypass_thresholds().is_some_and(|min| bytes as u64 >= min.batch_bytes)
             && !self.rate.has_light_producer(reactor::now());
         HEAVY_BACKLOG_BYTES.count() * if is_long { BYPASS_BACKLOG_FACTOR } else { 1 }
     }
@@ -193,7 +218,7 @@ impl Inner {
     /// wait, for this group or for one that starts after the commits in flight.
     pub(super) fn hold_for_group(&self, state: &mut State) -> bool {
         let bypass = &self.bypass;
-        let (Some(bytes_min), Some(first)) = (self.limits.bypass_bytes_min, state.sealed.front()) else {
+        let (Some(thresholds), Some(first)) = (self.bypass_thresholds(), state.sealed.front()) else {
             return false;
         };
         // A commit that has no large batch, or has been in a group, does not wait for later ones.
@@ -212,10 +237,12 @@ impl Inner {
                 .sum()
         };
         let open_bytes = if state.next_sequence <= last { state.buffer.len() } else { 0 };
-        let Some(runs) = bypass.plan(last, sealed_bytes(state) + open_bytes, bytes_min) else { return false };
+        let Some(runs) = bypass.plan(last, sealed_bytes(state) + open_bytes, thresholds.run_bytes) else {
+            return false;
+        };
+        let mean_bytes = runs.iter().map(|run| run.bytes).sum::<u64>() / runs.len() as u64;
         // Let a small group grow while the device is busy anyway.
-        let is_small = runs.iter().map(|run| run.bytes).sum::<u64>() < bytes_min * runs.len() as u64;
-        if is_small && !state.in_flight.is_empty() {
+        if mean_bytes < thresholds.backlog_bytes && !state.in_flight.is_empty() {
             return true;
         }
         if open_bytes > 0 {

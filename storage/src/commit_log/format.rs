@@ -78,7 +78,7 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 }
 
 fn header_crc(bytes: &[u8; HEADER_BYTES]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(&bytes[..CRC_POSITION]), &bytes[CRC_POSITION + 4..])
+    wire::checksum::crc32c_append(wire::checksum::crc32c(&bytes[..CRC_POSITION]), &bytes[CRC_POSITION + 4..])
 }
 
 impl CommitHeader {
@@ -329,7 +329,7 @@ mod tests {
                 length: (HEADER_BYTES + body.len()) as u32,
                 entries: written.len() as u32,
                 previous_crc: rng.u32(..),
-                body_crc: crc32c::crc32c(&body),
+                body_crc: wire::checksum::crc32c(&body),
                 durable: rng.u64(..),
                 checkpoint: rng.u64(..),
             };

@@ -79,7 +79,7 @@ pub(super) fn abridge(
             out.extend_from_slice(payload);
         }
     }
-    let (length, body_crc) = (out.len() as u32, crc32c::crc32c(&out[HEADER_BYTES..]));
+    let (length, body_crc) = (out.len() as u32, wire::checksum::crc32c(&out[HEADER_BYTES..]));
     let header = CommitHeader { length, body_crc, durable, ..header };
     out[..HEADER_BYTES].copy_from_slice(&header.encode_abridged(crc));
     out.resize(out.len().next_multiple_of(BLOCK as usize), 0);

@@ -13,6 +13,7 @@ use crate::limits::{
     EVICT_LOGS_PER_STEP, TAIL_BYTES_MIN, TAIL_LARGE_BATCH_BYTES, TAIL_TRIM_BYTES,
 };
 use crate::log_state::tail::Chunk;
+use crate::page_cache_policy::LaggingReads;
 
 /// The state of a shard's tail cache, apart from the retained commits themselves.
 pub(super) struct TailCache {
@@ -35,11 +36,6 @@ impl TailCache {
             expired_sequence: Cell::new(0),
         }
     }
-
-    /// Returns a pooled buffer for commits, unless none is free or the traffic is only a trickle.
-    pub(super) fn take_commit_buffer(&self) -> Option<PoolBuffer> {
-        if self.limit.borrow().is_loaded(reactor::now()) { self.pool.take(COMMIT_BUFFER_BYTES) } else { None }
-    }
 }
 
 impl CommitLimits {
@@ -51,8 +47,8 @@ impl CommitLimits {
 
 impl CommitLog {
     /// Returns whether the shard has enough traffic to justify buffer pools.
-    pub(crate) fn is_loaded(&self) -> bool {
-        self.inner.tail_cache.limit.borrow().is_loaded(reactor::now())
+    pub(crate) fn uses_pools(&self) -> bool {
+        self.inner.uses_pools()
     }
 
     /// Returns whether a checkpoint should free the memory that a trickle to `dirty_logs` has accumulated.
@@ -79,6 +75,19 @@ impl CommitLog {
 }
 
 impl Inner {
+    /// Returns a pooled buffer for commits, unless none is free or the traffic is too low.
+    pub(super) fn take_commit_buffer(&self) -> Option<PoolBuffer> {
+        if self.uses_pools() { self.tail_cache.pool.take(COMMIT_BUFFER_BYTES) } else { None }
+    }
+
+    /// Only a busy shard starts to use its pools, because zeroing their huge pages can take its CPU for tens of
+    /// milliseconds. It continues until the traffic is a trickle.
+    fn uses_pools(&self) -> bool {
+        let (cache, now) = (&self.tail_cache, reactor::now());
+        self.write_load.get().is_busy(now)
+            || (cache.pool.last_used().is_some() && cache.limit.borrow().is_loaded(now))
+    }
+
     /// Performs one step of evicting the oldest commits, until the rest is within the limit. Returns whether more may
     /// remain to be evicted.
     pub(super) fn evict(&self) -> bool {
@@ -118,7 +127,10 @@ impl Inner {
         let needed = self.dirty.get() + self.unsynced.get();
         // Large batches are cheaper to send from the page cache, so they do not borrow from the dirty budget.
         let are_large = state.retained_bytes >= state.retained_chunks * TAIL_LARGE_BATCH_BYTES;
-        if self.limits.buffers_segments && are_large && bytes > needed + self.limits.tail_bytes {
+        if are_large
+            && bytes > needed + self.limits.tail_bytes
+            && self.buffers_segments(LaggingReads::default())
+        {
             return true;
         }
         let floor = self.limits.tail_bytes.min(TAIL_BYTES_MIN).max(needed);

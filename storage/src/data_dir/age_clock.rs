@@ -59,12 +59,12 @@ impl TrustedTime {
 
     fn encode(self) -> String {
         let numbers = format!("{} {} {}", self.broker_ms, self.records_ms, self.max_lag_ms);
-        format!("{numbers} {:08x}\n", crc32c::crc32c(numbers.as_bytes()))
+        format!("{numbers} {:08x}\n", wire::checksum::crc32c(numbers.as_bytes()))
     }
 
     fn parse(text: &str) -> Option<TrustedTime> {
         let (numbers, crc) = text.trim_end().rsplit_once(' ')?;
-        if u32::from_str_radix(crc, 16).ok()? != crc32c::crc32c(numbers.as_bytes()) {
+        if u32::from_str_radix(crc, 16).ok()? != wire::checksum::crc32c(numbers.as_bytes()) {
             return None;
         }
         let mut numbers = numbers.split(' ').map(|number| number.parse().ok());

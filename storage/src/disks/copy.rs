@@ -49,7 +49,7 @@ async fn read_chunks(
         if read.map_err(StorageError::io("read", path))? != expected {
             return Err(StorageError::corrupt(path, "its length changed while it was being read"));
         }
-        crc = crc32c::crc32c_append(crc, &chunk);
+        crc = wire::checksum::crc32c_append(crc, &chunk);
         consume(chunk, position).await?;
     }
     Ok((length, crc))

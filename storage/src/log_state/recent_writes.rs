@@ -67,12 +67,13 @@ fn narrow(position: u64) -> u32 {
 mod tests {
     use super::*;
 
+    /// Scales the time as if the validation lasted for a minute.
     fn at(seconds: u64) -> Instant {
-        Instant::from_ns(seconds * 1_000_000_000)
+        Instant::from_ns(seconds * VALIDATION_TTL.as_nanos() as u64 / 60)
     }
 
     #[test]
-    fn writes_count_for_at_least_half_a_minute_and_less_than_a_minute() {
+    fn writes_count_for_at_least_half_of_the_ttl_and_less_than_all_of_it() {
         let mut writes = RecentWrites::default();
         assert_eq!(writes.start(at(0)), None);
         for second in 100..300 {

@@ -2,7 +2,7 @@
 //!
 //! A segment is created in memory when a batch is staged, deterministically, so that commit log entries can
 //! refer to its id and positions. Its file is created by the first writeback. A rolled segment is *finalized*
-//! once its data, exact length and index files are durable.
+//! once its data, final length and index files are durable.
 //!
 //! Two positions track the file. Writes below `written`, a multiple of the block size, have completed, and
 //! bytes below `synced` are durable. `synced` can be inside the block that starts at `written` if that block
@@ -204,7 +204,7 @@ impl Segment {
         self.synced == self.bytes
     }
 
-    /// Returns whether the segment is finalized: synced, with its exact length and its index files. Being
+    /// Returns whether the segment is finalized: synced, with its final length and its index files. Being
     /// fully synced alone is not enough.
     pub(crate) fn is_finalized(&self) -> bool {
         self.is_synced() && self.indexes.is_none()

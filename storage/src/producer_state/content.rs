@@ -20,7 +20,7 @@ impl ContentCrc {
     /// Derives the value from a batch header. It never returns [`Self::UNKNOWN`], since a client can choose
     /// its CRC.
     pub fn from_header(header: &BatchHeader) -> Self {
-        let before = crc32c::crc32c(&header.to_bytes()[CRC_COVERS_FROM..]);
+        let before = wire::checksum::crc32c(&header.to_bytes()[CRC_COVERS_FROM..]);
         Self(combine(before, header.crc, header.size - HEADER_LEN).max(1))
     }
 
@@ -46,11 +46,11 @@ mod tests {
             let mut bytes = builder.build().unwrap().to_vec();
             let at = bytes.len() - 4;
             // These four bytes make the CRC of the records 0.
-            let end = crc32c::crc32c(&bytes[HEADER_LEN..at]) ^ 0x9be0_9bab;
+            let end = wire::checksum::crc32c(&bytes[HEADER_LEN..at]) ^ 0x9be0_9bab;
             bytes[at..].copy_from_slice(&(end ^ change).to_le_bytes());
             set_crc(&mut bytes);
             (
-                crc32c::crc32c(&bytes[HEADER_LEN..]),
+                wire::checksum::crc32c(&bytes[HEADER_LEN..]),
                 ContentCrc::from_header(&BatchHeader::parse(&bytes).unwrap()),
             )
         };
@@ -68,7 +68,7 @@ mod tests {
             builder.push(&NewRecord { timestamp: 9, value: Some(&value), ..NewRecord::default() });
             let mut bytes = builder.build().unwrap().to_vec();
             let content = ContentCrc::from_header(&BatchHeader::parse(&bytes).unwrap());
-            assert_eq!(content.0, crc32c::crc32c(&bytes[HEADER_LEN..]), "{length}");
+            assert_eq!(content.0, wire::checksum::crc32c(&bytes[HEADER_LEN..]), "{length}");
             set_timestamps(&mut bytes, TimestampType::LogAppendTime, 77);
             assert_eq!(ContentCrc::from_header(&BatchHeader::parse(&bytes).unwrap()), content);
         }

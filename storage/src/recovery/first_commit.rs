@@ -39,7 +39,7 @@ pub(super) async fn write(
         length: HEADER_BYTES as u32,
         entries: 0,
         previous_crc: chain.crc,
-        body_crc: crc32c::crc32c(&[]),
+        body_crc: wire::checksum::crc32c(&[]),
         // All replayed commits have been synced.
         durable: chain.sequence,
         checkpoint,

@@ -107,7 +107,7 @@ fn encode(ring_id: [u8; 16], sequence: u64) -> Bytes {
     out.extend_from_slice(&[0; 4]);
     out.extend_from_slice(&ring_id);
     out.extend_from_slice(&sequence.to_le_bytes());
-    let crc = crc32c::crc32c(&out[CRC_POSITION + 4..]);
+    let crc = wire::checksum::crc32c(&out[CRC_POSITION + 4..]);
     out[CRC_POSITION..CRC_POSITION + 4].copy_from_slice(&crc.to_le_bytes());
     out.freeze()
 }

@@ -380,7 +380,7 @@ pub(crate) fn missing_commit_log(dir: &Path) -> StorageError {
 fn decode_body(header: &CommitHeader, commit: &Bytes) -> Option<Vec<(Entry, Bytes)>> {
     let body = commit.slice(HEADER_BYTES..header.length as usize);
     let body = if commit.len() <= REPLAY_COPY_BYTES_MAX { Bytes::copy_from_slice(&body) } else { body };
-    if crc32c::crc32c(&body) == header.body_crc { decode_entries(body, header.entries) } else { None }
+    if wire::checksum::crc32c(&body) == header.body_crc { decode_entries(body, header.entries) } else { None }
 }
 
 #[cfg(test)]

@@ -26,11 +26,11 @@ use crate::commit_log::reference::Reference;
 use crate::error::StorageError;
 use crate::limits::{BLOCK, SEGMENT_WRITE_BYTES};
 use crate::log_state::tail::LogPosition;
-use crate::options::StoreOptions;
+use crate::options::{DirectIo, StoreOptions};
 use crate::shard_state::cold_segments::segment_path;
 use crate::shard_state::log_dir;
 use crate::types::LogId;
-use crate::writeback::{checked_length, truncate_unsynced};
+use crate::writeback::file_length;
 
 /// Tracks the commit buffers that replay has held since the last spill.
 pub(super) struct Spill<'a> {
@@ -165,7 +165,7 @@ impl<'a> Spill<'a> {
             }
             let dir = log_dir(self.options, log, &unwritten.name);
             let to = unwritten.to;
-            match write_log(&dir, unwritten, shared_sync.is_none()).await {
+            match write_log(&dir, unwritten, shared_sync.is_none(), self.options.direct).await {
                 Ok(file) => {
                     last = file.or(last);
                     written.push((log, to));
@@ -200,7 +200,12 @@ impl<'a> Spill<'a> {
 }
 
 /// Writes the data of one log, and syncs it if `sync` is set. Returns the last file written.
-async fn write_log(dir: &Path, unwritten: UnwrittenData, sync: bool) -> Result<Option<File>, StorageError> {
+async fn write_log(
+    dir: &Path,
+    unwritten: UnwrittenData,
+    sync: bool,
+    direct: DirectIo,
+) -> Result<Option<File>, StorageError> {
     // If a log that had files has no directory, its disk may not be mounted. Creating the directory would
     // hide that.
     if !unwritten.has_files {
@@ -210,7 +215,7 @@ async fn write_log(dir: &Path, unwritten: UnwrittenData, sync: bool) -> Result<O
     let mut last = None;
     for run in unwritten.runs {
         let path = segment_path(dir, run.segment, "log");
-        let file = open(&path, &run).await?;
+        let file = open(&path, &run, direct).await?;
         write_run(&file, run).await.map_err(StorageError::io("write", &path))?;
         if sync {
             file.sync_data().await.map_err(StorageError::io("sync", &path))?;
@@ -225,11 +230,11 @@ async fn write_log(dir: &Path, unwritten: UnwrittenData, sync: bool) -> Result<O
 
 /// Opens a segment's file, creating it only if it never had synced data. A missing or truncated file has lost
 /// records, and must not be made to look intact.
-async fn open(path: &Path, run: &SegmentRun) -> Result<File, StorageError> {
+async fn open(path: &Path, run: &SegmentRun, direct: DirectIo) -> Result<File, StorageError> {
     let options = OpenOptions::new().write(true).create(run.synced == 0);
     let file = File::open(path, &options).await.map_err(StorageError::io("open", path))?;
-    let length = checked_length(&file, path, run.synced).await?;
-    truncate_unsynced(&file, path, run.synced..length).await?;
+    let length = file_length::checked(&file, path, run.synced).await?;
+    file_length::discard_unwritten(&file, path, run.synced..length, direct).await?;
     Ok(file)
 }
 

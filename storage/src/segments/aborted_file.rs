@@ -31,7 +31,7 @@ pub(crate) async fn write_due(inner: &StoreInner, cell: &LogCell) {
             .iter()
             .flat_map(|txn| [txn.producer_id, txn.first_offset, txn.marker_offset, txn.last_stable_offset]);
         let content: Vec<u8> = numbers.flat_map(i64::to_be_bytes).collect();
-        let crc = crc32c::crc32c(&content);
+        let crc = wire::checksum::crc32c(&content);
         if write(&dir, number, content).await.is_err() {
             // Remove the file: after a failed sync, rewritten bytes might never reach the disk.
             let _ = reactor::fs::remove_file(&path(&dir, number)).await;
@@ -99,7 +99,8 @@ pub(crate) async fn read(dir: &Path, info: AbortedFile) -> Result<Vec<CompletedT
         opened => opened.map_err(StorageError::io("open", &path))?,
     };
     let (read, bytes) = file.read_at(BytesMut::with_capacity(length), length, 0).await;
-    if read.map_err(StorageError::io("read", &path))? != length || crc32c::crc32c(&bytes) != info.crc {
+    if read.map_err(StorageError::io("read", &path))? != length || wire::checksum::crc32c(&bytes) != info.crc
+    {
         return Err(lost());
     }
     let entry = |mut txn: &[u8]| CompletedTransaction {
@@ -159,7 +160,7 @@ mod tests {
         let info = AbortedFile {
             number: 7,
             count: 1,
-            crc: crc32c::crc32c(&content),
+            crc: wire::checksum::crc32c(&content),
             first_offset: 3,
             end_offset: 5,
         };

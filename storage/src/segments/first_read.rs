@@ -1,7 +1,7 @@
-//! The first read of old batches since they were last in the page cache, which reads them into buffers,
-//! validates them in place and serves them from there.
+//! A read of old batches that have no validated copy in the page cache. It reads them into buffers, validates them in
+//! place and serves them from there.
 //!
-//! Batches that are not cached and that nobody has read yet are normally read with direct I/O, which saves allocating page cache and
+//! Batches that are not cached are normally read with direct I/O, which saves allocating page cache and
 //! copying out of it. Sequential readers then get [readahead](crate::shard_state::read_ahead) from the broker.
 //! All other reads use the page cache, which serves the next reader (see [`reader`](crate::read::reader)).
 //!

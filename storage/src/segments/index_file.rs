@@ -98,7 +98,7 @@ async fn read_all(path: PathBuf, length_max: usize) -> Option<BytesMut> {
 }
 
 fn append_trailer(content: &mut Vec<u8>) {
-    let (length, crc) = (content.len() as u32, crc32c::crc32c(content));
+    let (length, crc) = (content.len() as u32, wire::checksum::crc32c(content));
     content.extend_from_slice(&ONES);
     content.extend_from_slice(MAGIC);
     content.extend_from_slice(&length.to_le_bytes());

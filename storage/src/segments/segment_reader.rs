@@ -11,11 +11,12 @@ use wire::kafka::record_batch::{BatchHeader, CRC_COVERS_FROM, HEADER_LEN, Increm
 
 use crate::error::StorageError;
 use crate::limits::{
-    BATCH_BYTES_MAX, COLD_READ_BYTES_PER_PERMIT, DIRECT_READ_BYTES_MIN, HEADER_SCAN_BYTES,
-    VALIDATION_READ_BYTES,
+    BATCH_BYTES_MAX, CACHE_FILL_FOLLOWERS_MIN, COLD_READ_BYTES_PER_PERMIT, DIRECT_READ_BYTES_MIN,
+    HEADER_SCAN_BYTES, VALIDATION_READ_BYTES,
 };
 use crate::log_state::LogCell;
 use crate::log_state::batch_range::BatchRange;
+use crate::shard_state::cleaner::ReplacedSegment;
 use crate::shard_state::cold_segments::{ReadMode, segment_path};
 use crate::shard_state::handle::Log;
 use crate::shard_state::read_ahead::Pace;
@@ -33,6 +34,10 @@ pub(crate) struct SegmentReader<'a> {
     /// The number of bytes to read at once.
     read_size: usize,
     has_used_device: Cell<bool>,
+    /// The file of a segment that compaction has replaced.
+    replaced: Option<File>,
+    /// The number of other readers that are behind this one.
+    followers: usize,
 }
 
 impl<'a> SegmentReader<'a> {
@@ -45,7 +50,27 @@ impl<'a> SegmentReader<'a> {
             window: (0, Bytes::new()),
             read_size: HEADER_SCAN_BYTES,
             has_used_device: Cell::new(false),
+            replaced: None,
+            followers: 0,
         }
+    }
+
+    /// Creates a reader for a segment that compaction has replaced. None of its batches counts as validated.
+    pub(crate) fn of_replaced(log: &'a Log, segment: ReplacedSegment) -> Self {
+        Self {
+            replaced: Some(File::from_shared(segment.file)),
+            ..Self::new(log, segment.segment, segment.bytes)
+        }
+    }
+
+    /// Records that `range` is about to be served from the file, for the policies on the page cache.
+    pub(crate) fn record_lagging_read(&mut self, range: Range<u64>) {
+        let now = reactor::now();
+        self.log.cell.lagging_reads.update(|reads| reads.with_read(now));
+        self.log
+            .store
+            .cold
+            .update_validation(self.key(), |state| self.followers = state.readers.advance(range, now));
     }
 
     /// Sets the number of bytes to read at once.
@@ -211,9 +236,9 @@ impl<'a> SegmentReader<'a> {
         (self.log.cell.id, self.segment_id)
     }
 
-    /// Chooses how to read the unvalidated batches in `range` of `file`. Data that is read for the first time
-    /// bypasses the page cache, unless it is already there, it fills a small hole, or the range is small and commits
-    /// are rare.
+    /// Chooses how to read the unvalidated batches in `range` of `file`. Cached data and small holes are read
+    /// through the page cache. A large range fills it only for several readers that follow, and a small one if it is read
+    /// again or commits are rare.
     pub(crate) fn buffered_read_mode(&self, file: &SharedFile, range: Range<u64>) -> ReadMode {
         let is_large = range.end - range.start >= DIRECT_READ_BYTES_MIN;
         let is_refill = self
@@ -221,15 +246,17 @@ impl<'a> SegmentReader<'a> {
             .store
             .cold
             .with_validation(self.key(), |state| state.has_only_small_holes(range.clone()));
-        let is_first = !self.was_read(range.start) && is_refill != Some(true);
+        let is_refill = is_refill == Some(true);
+        let is_first = !self.was_read(range.start) && !is_refill;
+        let is_followed = self.followers >= CACHE_FILL_FOLLOWERS_MIN;
         let is_cached = file.is_cached(range.clone());
-        let mut is_direct = is_first && self.are_commits_frequent();
+        let mut is_direct = is_first && !is_followed && self.are_commits_frequent();
         self.log.store.cold.update_validation(self.key(), |state| {
             if is_cached {
                 // Reading what the kernel has read ahead makes it read further, for as long as the scan lasts.
                 is_direct &= state.is_kernel_reading_ahead;
             } else {
-                is_direct |= is_first && is_large;
+                is_direct |= is_large && !is_refill && !is_followed;
                 state.is_kernel_reading_ahead = !is_direct;
             }
         });
@@ -346,6 +373,9 @@ impl<'a> SegmentReader<'a> {
     /// Returns how many of the segment's bytes may be read from its file. The others are in memory, and failed
     /// writeback may remove them from the file.
     fn file_end(&self) -> Result<u64, StorageError> {
+        if self.replaced.is_some() {
+            return Ok(self.end);
+        }
         let core = self.log.cell.core.borrow();
         let segment = core.segment(self.segment_id).ok_or(StorageError::Gone)?;
         Ok(segment.synced)
@@ -355,7 +385,7 @@ impl<'a> SegmentReader<'a> {
         if end <= position {
             return Ok(Bytes::new());
         }
-        let file = match &self.file {
+        let file = match self.replaced.as_ref().or(self.file.as_ref()) {
             Some(file) => file.clone(),
             None => self.open(ReadMode::HeaderScan).await?,
         };

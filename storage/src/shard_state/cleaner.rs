@@ -30,8 +30,8 @@ pub(crate) struct Cleaner {
     replaced: RefCell<VecDeque<ReplacedSegment>>,
 }
 
-/// A segment replaced by compaction, kept open for in-flight fetch responses. The pass has validated its
-/// batches, and the file may already be unlinked.
+/// A segment replaced by compaction, kept open for in-flight fetch responses. The file may already be unlinked.
+#[derive(Clone)]
 pub(crate) struct ReplacedSegment {
     pub(crate) log: LogId,
     pub(crate) segment: SegmentId,
@@ -61,12 +61,8 @@ impl Cleaner {
         replaced.push_back(new);
     }
 
-    pub(crate) fn replaced(&self, log: LogId, segment: SegmentId) -> Option<SharedFile> {
-        let replaced = self.replaced.borrow();
-        replaced
-            .iter()
-            .find(|entry| (entry.log, entry.segment) == (log, segment))
-            .map(|entry| entry.file.clone())
+    pub(crate) fn replaced(&self, log: LogId, segment: SegmentId) -> Option<ReplacedSegment> {
+        self.replaced.borrow().iter().find(|entry| (entry.log, entry.segment) == (log, segment)).cloned()
     }
 
     /// Returns the disk space held by replaced segments.

@@ -16,13 +16,18 @@ reactor::metrics! {
         writeback_bytes: Counter => Storage ByShard "corelane_writeback_bytes_total"
             "bytes written to segments"
             "";
+        writeback_direct_bytes: Counter => Storage ByShard "corelane_writeback_direct_bytes_total"
+            "the part of those bytes that was written past the page cache, because the shard was busy and no consumer \
+             lagged"
+            "";
         writeback_copied_bytes: Counter => Storage ByShard "corelane_writeback_copied_bytes_total"
             "bytes copied in order to be written to segments: small batches, and the unaligned ends \
              of large ones"
             "close to all written bytes despite large batches: the device has 4 KiB sectors";
         bypassed_bytes: Counter => CommitLog ByShard "corelane_commit_log_bypassed_bytes_total"
-            "bytes of large batches that were written only to their segments, and not to the commit log"
-            "far below the produce rate on a saturated disk: batches are small, or spread over many partitions";
+            "bytes of batches that were written only to their segments, and not to the commit log"
+            "far below the produce rate on a saturated disk: the disk lacks IOPS, or the batches are spread over many \
+             partitions";
         bypass_syncs: Counter => CommitLog ByShard "corelane_commit_log_bypass_syncs_total"
             "segment syncs for batches that bypass the commit log"
             "";
@@ -120,6 +125,11 @@ reactor::metrics! {
             "small commits that started while another was in flight; most do under concurrent load on a slow disk \
              that writes in parallel"
             "";
+        is_bandwidth_limited: bool = store.commit.rate().is_bandwidth_limited()
+            => CommitLog ByShard "corelane_disk_bandwidth_limited"
+            "1 while the disk's bandwidth limits producers, so that small batches bypass the commit log too; also \
+             during a short trial of that"
+            "mostly 1: the disk is more than half used, and produce latency includes a second sync";
         ring_bytes: u64 = store.commit.with_ring(Ring::total) => CommitLog ByShard "corelane_commit_log_size_bytes"
             "total size of the commit log's files"
             "";

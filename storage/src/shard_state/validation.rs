@@ -14,6 +14,7 @@ use reactor::Instant;
 use reactor::limits::READ_AHEAD_BYTES_MAX;
 
 use super::holes::Holes;
+use super::reader_positions::ReaderPositions;
 use crate::limits::{BLOCK, HOLES_MAX, REFILLED_HOLE_BYTES_MAX, VALIDATED_RANGES_MAX, VALIDATION_TTL};
 use crate::log_state::batch_range::BatchRange;
 
@@ -28,6 +29,7 @@ pub(crate) struct Validation {
     since: Option<Instant>,
     /// The ranges that have had their [first read](crate::segments::first_read).
     read: RangeSet,
+    pub(crate) readers: ReaderPositions,
     /// Whether the latest read that missed the page cache went through it, which starts the kernel's readahead.
     pub(crate) is_kernel_reading_ahead: bool,
 }

@@ -188,7 +188,7 @@ async fn write(dir: &Path, log: LogId, name: &str, pieces: &[Piece]) -> Result<P
     let mut buffer = BytesMut::new();
     for bytes in pieces.iter().flat_map(|piece| [encode_piece_header(piece), piece.bytes.clone()]) {
         for chunk in bytes.chunks(CHECKSUM_STEP_BYTES) {
-            crc = crc32c::crc32c_append(crc, chunk);
+            crc = wire::checksum::crc32c_append(crc, chunk);
             buffer.extend_from_slice(chunk);
             if buffer.len() >= SEGMENT_WRITE_BYTES {
                 let length = buffer.len() as u64;
@@ -287,7 +287,7 @@ fn encode_header(log: LogId, name: &str, pieces: usize) -> (BytesMut, u32) {
     out.extend_from_slice(&(pieces as u32).to_le_bytes());
     out.extend_from_slice(&(name.len() as u32).to_le_bytes());
     out.extend_from_slice(name.as_bytes());
-    let crc = crc32c::crc32c(&out[CRC_POSITION + 4..]);
+    let crc = wire::checksum::crc32c(&out[CRC_POSITION + 4..]);
     (out, crc)
 }
 
@@ -305,7 +305,7 @@ async fn has_valid_crc(bytes: &Bytes) -> bool {
     let Some(crc) = bytes.get(CRC_POSITION..).and_then(<[u8]>::first_chunk) else { return false };
     let mut actual = 0;
     for chunk in bytes[CRC_POSITION + 4..].chunks(CHECKSUM_STEP_BYTES) {
-        actual = crc32c::crc32c_append(actual, chunk);
+        actual = wire::checksum::crc32c_append(actual, chunk);
         reactor::yield_if_needed().await;
     }
     u32::from_le_bytes(*crc) == actual

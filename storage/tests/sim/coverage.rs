@@ -7,7 +7,7 @@ use storage::StoreOptions;
 
 /// Coverage counters. Each must be non-zero across a set of runs, to prove that the simulation exercised that
 /// path.
-pub(crate) const COVERAGE_EVENTS: [&str; 46] = [
+pub(crate) const COVERAGE_EVENTS: [&str; 48] = [
     "acknowledged",
     "duplicates",
     "reads",
@@ -47,6 +47,8 @@ pub(crate) const COVERAGE_EVENTS: [&str; 46] = [
     "poisoned",
     "commits replayed",
     "blocks bypassed",
+    "blocks bypassed for bandwidth",
+    "direct blocks among buffered ones",
     "references replayed",
     "replays with references and writeback",
     "writebacks during replay",

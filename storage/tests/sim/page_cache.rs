@@ -1,4 +1,4 @@
-//! Tests buffered segment writes with page cache faults that are far more frequent than in the random runs: failed
+//! Tests buffered segment writes, alone and mixed with direct ones, with page cache faults that are far more frequent than in the random runs: failed
 //! writeback under memory pressure, and corruption of the disk behind cached pages.
 
 use std::cell::{Cell, RefCell};
@@ -6,10 +6,12 @@ use std::path::Path;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures_util::future::join;
 use reactor::injected_bugs::InjectedBug;
 use reactor::sim::{Fault, FaultOp, MachineId, Options, Random, Simulation};
+use reactor::{File, OpenOptions};
+use storage::limits::SEGMENT_WRITES_INVERSION_US;
 use storage::types::Offset;
 use storage::{Log, LogConfig, StorageError, Store, StoreOptions, VerifyCursor, VerifyOutcome, Weight};
 use wire::kafka::record_batch::Batches;
@@ -27,6 +29,15 @@ const PAGE: usize = 4096;
 /// A description of the violated guarantee, if any.
 type Verdict = Result<(), String>;
 
+/// What happens to the page cache behind the store's back. The store cannot notice an eviction that is followed by a
+/// foreign read, so a run has only one of the two.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CacheChange {
+    Eviction,
+    /// Another program reads a segment.
+    ForeignRead,
+}
+
 /// The state that the incarnations of one run share.
 struct Run {
     simulation: Weak<Simulation>,
@@ -42,6 +53,8 @@ impl Run {
     fn new(seed: u64, injected_bug: Option<InjectedBug>) -> (Rc<Simulation>, Rc<Run>) {
         let simulation = Rc::new(Simulation::new(Options::new(seed)));
         injected_bug.inspect(|bug| simulation.inject_bug(*bug));
+        let inversion_us = *Random::new(seed, "inversion").pick(&[0, 200, 2_000]);
+        simulation.set_knob(&SEGMENT_WRITES_INVERSION_US, inversion_us);
         let (machine, random) = (simulation.machine(u64::MAX, None), Random::new(seed, "page cache"));
         simulation.set_loses_new_blocks(machine, random.one_in(2));
         let options = StoreOptions {
@@ -135,9 +148,14 @@ impl Run {
         }
     }
 
-    /// Corrupts a byte, evicts pages, takes a checkpoint, appends or reads.
-    async fn corrupt_or_use(&self, store: &Store, logs: &[Log]) -> Verdict {
+    /// Corrupts a byte, changes the page cache, takes a checkpoint, appends or reads.
+    async fn corrupt_or_use(&self, store: &Store, logs: &[Log], change: CacheChange) -> Verdict {
         match (self.random.below(16), self.pick_position()) {
+            (0 | 1, Some((path, position))) if change == CacheChange::ForeignRead => {
+                self.simulation().corrupt(self.machine, &path, position);
+                let file = File::open(path.as_ref(), &OpenOptions::new().read(true)).await.unwrap();
+                file.read_at(BytesMut::with_capacity(1 << 20), 1 << 20, 0).await.0.unwrap();
+            }
             (0, Some((path, position))) => {
                 let (start, pages) = (position / PAGE * PAGE, self.random.below(3) as usize);
                 self.simulation().corrupt(self.machine, &path, position);
@@ -228,15 +246,23 @@ fn fail_writeback(seed: u64, injected_bug: Option<InjectedBug>) -> Verdict {
     run.incarnation(async |run, _, logs| run.read_all(logs).await)
 }
 
-/// Corrupts and evicts pages between reads, and checks that a read either fails or returns intact batches.
+fn corrupt_behind_cache(seed: u64, injected_bug: Option<InjectedBug>) -> Verdict {
+    corrupt(seed, injected_bug, CacheChange::Eviction)
+}
+
+fn corrupt_and_load(seed: u64, injected_bug: Option<InjectedBug>) -> Verdict {
+    corrupt(seed, injected_bug, CacheChange::ForeignRead)
+}
+
+/// Corrupts the disk between reads, and checks that a read either fails or returns intact batches.
 ///
 /// Nothing is evicted during a read, because the store cannot detect that.
-fn corrupt_behind_cache(seed: u64, injected_bug: Option<InjectedBug>) -> Verdict {
+fn corrupt(seed: u64, injected_bug: Option<InjectedBug>, change: CacheChange) -> Verdict {
     let (simulation, run) = Run::new(seed, injected_bug);
     for _ in 0..4 {
-        run.incarnation(async |run, store, logs| {
+        run.incarnation(async move |run, store, logs| {
             for _ in 0..50 {
-                run.corrupt_or_use(store, logs).await?;
+                run.corrupt_or_use(store, logs, change).await?;
             }
             store.checkpoint().await.map_err(|error| error.to_string())
         })?;
@@ -275,6 +301,11 @@ fn corruption_behind_evicted_pages_is_never_returned() {
     assert_holds(corrupt_behind_cache);
 }
 
+#[test]
+fn corruption_of_direct_writes_that_another_program_has_loaded_is_never_returned() {
+    assert_holds(corrupt_and_load);
+}
+
 /// In this run, a validated page was evicted just before writeback read it to extend its block.
 #[test]
 fn extending_a_block_ends_its_validation() {
@@ -300,6 +331,12 @@ mod injected_bugs {
     fn mishandled_retries_are_detected() {
         assert_detects(fail_writeback, InjectedBug::FailedSyncRetried);
         assert_detects(fail_writeback, InjectedBug::FailedBlocksReused);
+    }
+
+    #[test]
+    fn mishandled_switches_are_detected() {
+        assert_detects(corrupt_and_load, InjectedBug::DirectWritesTrusted);
+        assert_detects(fail_writeback, InjectedBug::SwitchKeepsFailedBlocks);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use reactor::sim::Random;
+use storage::limits::BYPASS_BYTES_MIN;
 use storage::{DirectIo, LogConfig, SegmentWrites, StoreOptions, SyncMode};
 
 use crate::compaction::CompactionPlan;
@@ -99,11 +100,11 @@ pub(crate) struct Incarnation {
     pub(crate) crash_point: CrashPoint,
 }
 
-/// The choices for [`Plan::segment_writes`].
+/// The choices for [`Plan::segment_writes`]. In half of the runs, a knob inverts `Auto` at random.
 const SEGMENT_WRITES: [&[SegmentWrites]; 4] = [
-    &[SegmentWrites::Buffered],
-    &[SegmentWrites::Buffered],
-    &[SegmentWrites::Direct],
+    &[SegmentWrites::Auto],
+    &[SegmentWrites::Auto],
+    &[SegmentWrites::Auto, SegmentWrites::Direct],
     &[SegmentWrites::Buffered, SegmentWrites::Direct],
 ];
 
@@ -234,7 +235,9 @@ fn add_moves(seed: u64, incarnations: &mut [Incarnation]) {
 /// to segments between references.
 fn with_bypass(seed: u64, options: StoreOptions) -> StoreOptions {
     let random = Random::new(seed, "bypass");
-    let bypass_bytes_min = *random.pick(&[None, Some(1), Some(3_000), Some(10_000)]);
+    // The default is reached only while a knob inverts the verdict on the disk's bandwidth.
+    let rare = Random::new(seed, "bandwidth").one_in(2).then_some(BYPASS_BYTES_MIN);
+    let bypass_bytes_min = *random.pick(&[rare, Some(1), Some(3_000), Some(10_000)]);
     if bypass_bytes_min > Some(1) && random.one_in(2) {
         return StoreOptions { bypass_bytes_min, dirty_bytes: 64 << 10, tail_bytes: 4 << 10, ..options };
     }

@@ -661,7 +661,15 @@ fn update_coverage(shard: &Shard, before: &mut StoreStats) {
     coverage.add("compactions without space", stats.compaction_waits - before.compaction_waits);
     let may_fail = shard.controls.segments_fail.get();
     assert!(stats.uncleanable_logs == 0 || may_fail, "a log is uncleanable although its disk is healthy");
-    coverage.add("blocks bypassed", (stats.bypassed_bytes - before.bypassed_bytes) / BLOCK);
+    let bypassed_blocks = (stats.bypassed_bytes - before.bypassed_bytes) / BLOCK;
+    coverage.add("blocks bypassed", bypassed_blocks);
+    if coverage.options.bypass_bytes_min == Some(storage::limits::BYPASS_BYTES_MIN) {
+        coverage.add("blocks bypassed for bandwidth", bypassed_blocks);
+    }
+    if stats.writeback_direct_bytes < stats.writeback_bytes {
+        let direct_bytes = stats.writeback_direct_bytes - before.writeback_direct_bytes;
+        coverage.add("direct blocks among buffered ones", direct_bytes / BLOCK);
+    }
     coverage.add("blocks carried", stats.carried_blocks - before.carried_blocks);
     coverage.add("file system syncs", stats.shared_syncs - before.shared_syncs);
     let in_place = |stats: &StoreStats| (stats.writeback_bytes - stats.writeback_copied_bytes) / BLOCK;

@@ -329,6 +329,32 @@ fn pending_read_survives_compaction_and_restart_keeps_max_lag() {
 }
 
 #[test]
+fn pending_read_of_a_replaced_segment_is_validated() {
+    let dir = temp_dir();
+    let options = options(dir.path());
+    run(move || async move {
+        let (store, _) = open(options, &[]).await;
+        let log = store.create_log(compacted_spec(1, Compaction { lag_ms_max: 1, ..EAGER })).unwrap();
+        for _ in 0..2 {
+            append(&store, &log, &keyed([0], Some(100), Codec::None)).await;
+        }
+        store.checkpoint().await.unwrap();
+        let link = dir.path().join("link");
+        std::fs::hard_link(log.dir().join("00000000000000000000.log"), &link).unwrap();
+        let read = log.read(Offset::ZERO, 1 << 20, Offset::MAX).await.unwrap();
+        store.set_cleaner(Some(CLEANER));
+        wait_until_compacted(&log).await;
+        log.reread(read.at.unwrap(), 10, read.bytes - 10).await.unwrap();
+        flip_bit_on_disk(&link, read.bytes as u64 - 5);
+        let again = log.reread(read.at.unwrap(), 10, read.bytes - 10).await;
+        assert!(
+            matches!(&again, Err(storage::ReadError::Storage(cause)) if cause.is_corruption()),
+            "{again:?}"
+        );
+    });
+}
+
+#[test]
 fn missing_checkpoint_after_pass_fails_startup_and_deletes_nothing() {
     for_each_seed(|simulation, machine| {
         run_on(simulation, machine, || async {

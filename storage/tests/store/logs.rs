@@ -194,7 +194,7 @@ fn unwritten_record_without_timestamp_ignores_old_modification_time() {
 /// Writes the clock file of an earlier incarnation: its time, and how far file modification times may lag.
 fn write_clock_file(dir: &std::path::Path, now_ms: i64, behind_ms: i64) {
     let numbers = format!("{now_ms} {now_ms} {behind_ms}");
-    let text = format!("{numbers} {:08x}\n", crc32c::crc32c(numbers.as_bytes()));
+    let text = format!("{numbers} {:08x}\n", wire::checksum::crc32c(numbers.as_bytes()));
     std::fs::write(dir.join("clock"), text).unwrap();
 }
 

@@ -21,6 +21,7 @@ mod recovery;
 mod replicas;
 mod resharding;
 mod scrubbing;
+mod sent_bytes;
 mod shared_sync;
 mod slow_devices;
 mod small_commits;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use reactor::sim::{Fault, FaultOp, Options, Simulation};
-use storage::limits::{FREQUENT_COMMITS_WINDOW, VALIDATION_TTL};
+use storage::limits::{FREQUENT_COMMITS_WINDOW, LAGGING_READS_DURATION_MIN, VALIDATION_TTL};
 use storage::types::Offset;
 use storage::{Log, LogRead, ReadError, ReadPart, SegmentWrites, Store, StoreOptions};
 
@@ -60,6 +60,37 @@ fn first_read_of_recent_batches_is_a_file_range_unless_segment_writes_are_direct
             });
         }
     }
+}
+
+#[test]
+fn busy_shard_writes_directly_except_for_a_lagging_reader() {
+    let simulation = Simulation::new(Options::new(1));
+    run_on(&simulation, simulation.machine(u64::MAX, None), || async {
+        let (store, _) = open(options(Path::new("/data")), &[]).await;
+        let direct_percent = async |log: &Log, rounds: u64, is_read: bool| {
+            let before = store.stats();
+            for _ in 0..rounds {
+                append(&store, log, &batch(&value(0, BATCH_BYTES))).await;
+                if is_read {
+                    log.read(Offset(0), 1, Offset::MAX).await.unwrap();
+                }
+            }
+            store.checkpoint().await.unwrap();
+            let after = store.stats();
+            100 * (after.writeback_direct_bytes - before.writeback_direct_bytes)
+                / (after.writeback_bytes - before.writeback_bytes)
+        };
+        let (lagging, unread) = (fill(&store, 1).await, store.create_log(spec(2)).unwrap());
+        assert_eq!(store.stats().writeback_direct_bytes, 0);
+        read_ten(&lagging, 0).await;
+        reactor::sleep(LAGGING_READS_DURATION_MIN).await;
+        assert!(direct_percent(&unread, 400, false).await >= 50);
+        assert_eq!(direct_percent(&lagging, 40, true).await, 0);
+        assert_eq!(direct_percent(&unread, 40, false).await, 100);
+        assert!(is_file_range(&read_ten(&lagging, 50).await));
+        reactor::sleep(Duration::from_secs(5)).await;
+        assert_eq!(direct_percent(&unread, 20, false).await, 0);
+    });
 }
 
 #[test]

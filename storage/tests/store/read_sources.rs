@@ -1,5 +1,6 @@
 //! Tests that a read reports whether it used the tail cache, the page cache or the disk.
 
+use storage::limits::CACHE_FILL_FOLLOWERS_MIN;
 use storage::types::Offset;
 use storage::{Log, ReadPart, ReadSource, SegmentWrites, StoreOptions};
 
@@ -40,14 +41,17 @@ fn written_batches_come_from_the_page_cache_until_they_are_evicted() {
 }
 
 #[test]
-fn direct_and_buffered_reads_of_the_device_both_count_as_disk() {
+fn repeated_large_reads_fill_the_page_cache_only_for_several_followers() {
     with_backlog(SegmentWrites::Direct, async |log| {
         let first = log.read(Offset(0), 1 << 20, Offset::MAX).await.unwrap();
         assert!(matches!(first.parts[0], ReadPart::Memory(_)), "a first read uses read buffers");
         assert_eq!(first.origin.split(first.bytes)[0], (ReadSource::Disk, first.bytes));
-        // The second read fills the page cache.
-        assert_eq!(source(log, 0, 1 << 20).await, ReadSource::Disk);
-        assert_eq!(source(log, 0, 1 << 20).await, ReadSource::PageCache);
+        for _ in 0..CACHE_FILL_FOLLOWERS_MIN {
+            assert_eq!(source(log, 0, 1 << 20).await, ReadSource::Disk);
+        }
+        // Those readers are now behind this one.
+        assert_eq!(source(log, 20, 1 << 20).await, ReadSource::Disk);
+        assert_eq!(source(log, 20, 1 << 20).await, ReadSource::PageCache);
     });
 }
 

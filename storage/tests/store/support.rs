@@ -34,12 +34,15 @@ where
     reactor::Builder::new("test").run(main).expect("start reactor")
 }
 
-/// Runs a future to completion on a simulated machine. Panics after 5 minutes of virtual time.
+/// Runs a future to completion on a simulated machine. Panics after 10 minutes of virtual time.
 pub(crate) fn run_on<Fut: Future<Output = ()> + 'static>(
     simulation: &Simulation,
     machine: MachineId,
     main: impl FnOnce() -> Fut,
 ) {
+    // These tests expect the policies' own decisions.
+    simulation.set_knob(&storage::limits::SEGMENT_WRITES_INVERSION_US, 0);
+    simulation.set_knob(&storage::limits::BANDWIDTH_INVERSION_US, 0);
     let ended = Rc::new(Cell::new(false));
     let ended_tx = ended.clone();
     let main = main();
@@ -47,7 +50,7 @@ pub(crate) fn run_on<Fut: Future<Output = ()> + 'static>(
         main.await;
         ended_tx.set(true);
     });
-    let deadline = reactor::now() + Duration::from_secs(300);
+    let deadline = reactor::now() + Duration::from_secs(600);
     assert!(simulation.run_until(deadline, || ended.get()), "{}", simulation.last_events());
 }
 

@@ -386,7 +386,7 @@ impl BatchHeader {
         let Some(covered) = batch.get(ATTRIBUTES_AT..self.size) else {
             return Err(BatchError::Truncated { size: self.size, available: batch.len() });
         };
-        let computed = crc32c::crc32c(covered);
+        let computed = crate::checksum::crc32c(covered);
         if computed == self.crc { Ok(()) } else { Err(BatchError::Crc { stored: self.crc, computed }) }
     }
 
@@ -399,7 +399,7 @@ impl BatchHeader {
         for chunk in chunks {
             let to = self.size.saturating_sub(at).min(chunk.len());
             let from = ATTRIBUTES_AT.saturating_sub(at).min(to);
-            computed = crc32c::crc32c_append(computed, &chunk[from..to]);
+            computed = crate::checksum::crc32c_append(computed, &chunk[from..to]);
             at += chunk.len();
         }
         if at < self.size {
@@ -500,7 +500,7 @@ pub struct IncrementalCrc {
 impl IncrementalCrc {
     /// Adds the next chunk of the batch. The first chunk starts at [`CRC_COVERS_FROM`].
     pub fn update(&mut self, covered: &[u8]) {
-        self.computed = crc32c::crc32c_append(self.computed, covered);
+        self.computed = crate::checksum::crc32c_append(self.computed, covered);
     }
 
     /// Returns the CRC of all chunks added so far.
@@ -521,7 +521,7 @@ impl IncrementalCrc {
 
 /// Computes and sets the CRC of exactly one batch.
 pub fn set_crc(batch: &mut [u8]) {
-    let crc = crc32c::crc32c(&batch[ATTRIBUTES_AT..]);
+    let crc = crate::checksum::crc32c(&batch[ATTRIBUTES_AT..]);
     batch[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_be_bytes());
 }
 

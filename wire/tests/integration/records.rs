@@ -203,7 +203,7 @@ fn with_modified_header(codec: Codec, change: impl FnOnce(&mut BatchHeader)) -> 
     let mut header = BatchHeader::parse(&bytes).unwrap();
     change(&mut header);
     bytes[..HEADER_LEN].copy_from_slice(&header.to_bytes());
-    let crc = crc32c::crc32c(&bytes[21..]);
+    let crc = wire::checksum::crc32c(&bytes[21..]);
     bytes[17..21].copy_from_slice(&crc.to_be_bytes());
     Bytes::from(bytes)
 }

@@ -36,7 +36,7 @@ where
     for length in [head.len(), body.iter().map(Bytes::len).sum()] {
         prefix.extend(u32::try_from(length).map_err(malformed)?.to_le_bytes());
     }
-    prefix.extend(crc32c::crc32c_append(crc32c::crc32c(&prefix), &head).to_le_bytes());
+    prefix.extend(wire::checksum::crc32c_append(wire::checksum::crc32c(&prefix), &head).to_le_bytes());
     prefix.extend_from_slice(&head);
     body.insert(0, prefix.into());
     stream.send(body).await
@@ -92,7 +92,7 @@ where
     let mut body = body.freeze();
     let mut head = AlignedVec::<16>::with_capacity(head_bytes);
     head.extend_from_slice(&body.split_to(head_bytes));
-    if crc32c::crc32c_append(crc32c::crc32c(&prefix[..8]), &head) as usize != crc {
+    if wire::checksum::crc32c_append(wire::checksum::crc32c(&prefix[..8]), &head) as usize != crc {
         return Err(malformed("frame checksum mismatch"));
     }
     Ok((rkyv::from_bytes::<T, Error>(&head).map_err(malformed)?, body))

@@ -645,13 +645,13 @@ impl ClusterController {
         for records in split_into_frames(image.snapshot_iter()) {
             bytes.extend(encode_batches(&[records]).ok()?);
         }
-        let crc = crc32c::crc32c(&bytes[4..]);
+        let crc = wire::checksum::crc32c(&bytes[4..]);
         bytes[..4].copy_from_slice(&crc.to_le_bytes());
         Some(bytes.into())
     }
 
     fn decode_snapshot(&self, mut state: Bytes) -> Result<MetadataImage, InconsistentMetadata> {
-        let crc_matches = state.try_get_u32_le().is_ok_and(|crc| crc == crc32c::crc32c(&state));
+        let crc_matches = state.try_get_u32_le().is_ok_and(|crc| crc == wire::checksum::crc32c(&state));
         let version = state.try_get_u64_le().ok().filter(|_| crc_matches);
         let version =
             version.ok_or_else(|| InconsistentMetadata("a snapshot was corrupted in transit".to_owned()))?;

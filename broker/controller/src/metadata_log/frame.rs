@@ -81,7 +81,7 @@ impl FileHeader {
         bytes[12..16].copy_from_slice(&VERSION.to_le_bytes());
         bytes[16..24].copy_from_slice(&self.base.to_le_bytes());
         bytes[24..40].copy_from_slice(&self.id);
-        let crc = crc32c::crc32c(&bytes[..44]);
+        let crc = wire::checksum::crc32c(&bytes[..44]);
         bytes[44..].copy_from_slice(&crc.to_le_bytes());
         bytes
     }
@@ -92,7 +92,7 @@ impl FileHeader {
     /// Fails if the bytes are not a valid header of the supported version.
     pub fn decode(bytes: &[u8]) -> Result<Self, HeaderError> {
         let bytes = bytes.get(..HEADER_BYTES).ok_or(HeaderError::Truncated)?;
-        if &bytes[..8] != FILE_MAGIC || crc32c::crc32c(&bytes[..44]) != u32_at(bytes, 44) {
+        if &bytes[..8] != FILE_MAGIC || wire::checksum::crc32c(&bytes[..44]) != u32_at(bytes, 44) {
             return Err(HeaderError::Corrupt);
         }
         let kind = match (u32_at(bytes, 12), u32_at(bytes, 8)) {
@@ -139,10 +139,10 @@ impl FileHeader {
     }
 
     fn checksum(&self, length: [u8; 4], sequence: u64, payload: &[u8]) -> u32 {
-        let crc = crc32c::crc32c(&self.id);
-        let crc = crc32c::crc32c_append(crc, &length);
-        let crc = crc32c::crc32c_append(crc, &sequence.to_le_bytes());
-        crc32c::crc32c_append(crc, payload)
+        let crc = wire::checksum::crc32c(&self.id);
+        let crc = wire::checksum::crc32c_append(crc, &length);
+        let crc = wire::checksum::crc32c_append(crc, &sequence.to_le_bytes());
+        wire::checksum::crc32c_append(crc, payload)
     }
 }
 

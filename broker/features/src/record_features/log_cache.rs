@@ -94,7 +94,7 @@ impl CacheFiles {
         let mut bytes = rkyv::to_bytes::<Failure>(&snapshot).map_err(|_| corrupt_snapshot())?.into_vec();
         drop(snapshot);
         reactor::yield_if_needed().await;
-        bytes.extend(crc32c::crc32c_append(self.format, &bytes).to_le_bytes());
+        bytes.extend(wire::checksum::crc32c_append(self.format, &bytes).to_le_bytes());
         let temporary = self.temporary_path(dir);
         let file =
             File::open(&temporary, &OpenOptions::new().write(true).create(true).truncate(true)).await?;
@@ -122,7 +122,7 @@ impl CacheFiles {
         let (read, bytes) = file.read_at(BytesMut::with_capacity(length), length, 0).await;
         read?;
         let (body, crc) = bytes.split_last_chunk().ok_or_else(corrupt_snapshot)?;
-        if crc32c::crc32c_append(self.format, body) != u32::from_le_bytes(*crc) {
+        if wire::checksum::crc32c_append(self.format, body) != u32::from_le_bytes(*crc) {
             return Err(corrupt_snapshot());
         }
         let mut aligned = AlignedVec::<16>::with_capacity(body.len());
@@ -172,7 +172,7 @@ pub(crate) async fn create_dir(log: &Log) -> io::Result<()> {
 /// Returns the checksum of a page of the run `id`. It depends on the page's place, so that a misplaced page is
 /// detected.
 pub(crate) fn page_crc(id: u64, page: usize, bytes: &[u8]) -> u32 {
-    crc32c::crc32c_append((id as u32).wrapping_add(page as u32), bytes)
+    wire::checksum::crc32c_append((id as u32).wrapping_add(page as u32), bytes)
 }
 
 /// Returns whether an error means that a file is missing or corrupt, so that a retry would fail too.

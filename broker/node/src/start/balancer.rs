@@ -1,12 +1,13 @@
 //! Moves partitions away from the shards that stay near a limit.
 //!
-//! One task per node reads a few counters of every shard each second. Only if the [`Policy`] finds a shard saturated
+//! One task per node reads a few counters of every shard each second, and more often under load. Only if the [`Policy`] finds a shard saturated
 //! are that shard's partitions measured, so the cost of sampling does not depend on their number.
 
 mod policy;
 mod sampling;
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use broker_config::ids::ShardId;
 use broker_features::Features;
@@ -40,7 +41,7 @@ async fn run(features: Rc<Features>) {
     let mut policy = Policy::new(context.mesh.shards(), context.config.disk_count());
     let mut previous = None;
     while !context.stopping.has_begun() {
-        let sampling = sample(&features, previous.take(), policy.shards_to_profile());
+        let sampling = sample(&features, previous.take(), policy.shards_to_profile(), policy.interval);
         let Ok(Some(Sample { before, after, activities })) =
             reactor::timeout(LOAD_SAMPLE_TIMEOUT, sampling).await
         else {
@@ -70,15 +71,17 @@ async fn sample(
     features: &Features,
     previous: Option<Vec<Counters>>,
     profiled: Vec<ShardId>,
+    interval: Duration,
 ) -> Option<Sample> {
     let before = match previous {
         Some(counters) => counters,
         None => read_counters(features).await?,
     };
     let measurements = profiled.into_iter().map(|shard| async move {
-        Some((shard, features.on_shard_uncounted(shard, sampling::measure_partitions).await.ok()?))
+        let measure = move |owner| sampling::measure_partitions(owner, interval);
+        Some((shard, features.on_shard_uncounted(shard, measure).await.ok()?))
     });
-    let ((), activities) = join(reactor::sleep(LOAD_SAMPLE_INTERVAL), join_all(measurements)).await;
+    let ((), activities) = join(reactor::sleep(interval), join_all(measurements)).await;
     let after = read_counters(features).await?;
     Some(Sample { before, after, activities: activities.into_iter().flatten().collect() })
 }

@@ -176,6 +176,7 @@ pub(super) fn store_options(config: &BrokerConfig, data_dir: &Path, shard: Shard
         producer_bytes_max: config.producer_state_bytes as usize,
         direct: if config.o_direct == Some(false) { DirectIo::Off } else { DirectIo::Required },
         segment_writes: match config.segment_writes {
+            SegmentWritesSetting::Auto => SegmentWrites::Auto,
             SegmentWritesSetting::Buffered => SegmentWrites::Buffered,
             SegmentWritesSetting::Direct => SegmentWrites::Direct,
         },

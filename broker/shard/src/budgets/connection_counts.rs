@@ -41,7 +41,7 @@ impl ConnectionCounts {
             IpAddr::V4(address) => address.to_bits().to_be_bytes().to_vec(),
             IpAddr::V6(address) => address.octets().to_vec(),
         };
-        ShardId(crc32c::crc32c(&bytes) % shards)
+        ShardId(wire::checksum::crc32c(&bytes) % shards)
     }
 
     /// Counts a new connection, or returns `false` if `max` has been reached. While a normal-priority

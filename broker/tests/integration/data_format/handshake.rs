@@ -50,7 +50,7 @@ fn handshake_of_the_first_release_is_accepted() {
 /// Returns the lengths and the checksum with which a frame starts.
 fn prefix(head: &[u8], body: &[u8]) -> Vec<u8> {
     let lengths = [head, body].map(|part| (part.len() as u32).to_le_bytes()).concat();
-    let crc = crc32c::crc32c(&[&lengths, head].concat());
+    let crc = wire::checksum::crc32c(&[&lengths, head].concat());
     [&lengths[..], &crc.to_le_bytes()].concat()
 }
 

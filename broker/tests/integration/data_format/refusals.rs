@@ -131,7 +131,7 @@ fn file_backup_is_refused() {
     let (format, manifest) = (backup.join("files/format"), backup.join("manifest"));
     let manifest_line = || {
         let bytes = fs::read(&format).unwrap();
-        format!("{:08x} {} format\n", crc32c::crc32c(&bytes), bytes.len())
+        format!("{:08x} {} format\n", wire::checksum::crc32c(&bytes), bytes.len())
     };
     let restore = format!("backup restore {} --data {}", backup.display(), root.join("restored").display());
     for (version, expected) in OTHER_VERSIONS {

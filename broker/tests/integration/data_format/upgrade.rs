@@ -51,7 +51,7 @@ fn fixture_of_format_2_is_unchanged() {
     if !Path::new(FIXTURE).exists() && std::env::var_os("UPDATE_GOLDEN").is_some() {
         record();
     }
-    let crc = crc32c::crc32c(&fs::read(FIXTURE).unwrap());
+    let crc = wire::checksum::crc32c(&fs::read(FIXTURE).unwrap());
     assert!(crc == FIXTURE_CRC, "{FIXTURE} has the checksum {crc:#x}; a fixture is recorded only once");
 }
 
@@ -279,8 +279,9 @@ fn is_interrupted(dirs: &NodeDirs, step: usize) -> bool {
 
 /// Returns the checksum of each file below `root`, by its relative path.
 fn contents_of(root: &Path) -> BTreeMap<PathBuf, u32> {
-    let entry =
-        |file: PathBuf| (file.strip_prefix(root).unwrap().into(), crc32c::crc32c(&fs::read(&file).unwrap()));
+    let entry = |file: PathBuf| {
+        (file.strip_prefix(root).unwrap().into(), wire::checksum::crc32c(&fs::read(&file).unwrap()))
+    };
     files_under(root).into_iter().map(entry).collect()
 }
 

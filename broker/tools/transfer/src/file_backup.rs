@@ -355,7 +355,7 @@ pub fn restore(backup: &Path, dirs: &[PathBuf]) -> Result<Vec<ManifestEntry>, Cl
     let format = backup.join(FILES).join(FORMAT);
     let content =
         Copier::new(None, backup.metadata()?.uid()).read(&format).map_err(CliError::for_file(&format))?;
-    if entries.last().is_none_or(|entry| entry.crc != crc32c::crc32c(&content)) {
+    if entries.last().is_none_or(|entry| entry.crc != wire::checksum::crc32c(&content)) {
         return Err(corrupt(&format));
     }
     check_format(&format, &content)?;
@@ -579,7 +579,7 @@ impl Copier {
     fn append(&mut self, entry: usize, copy: Option<&File>, bytes: &[u8]) -> Result<(), CliError> {
         let entry = &mut self.entries[entry];
         copy.map_or(Ok(()), |mut copy| copy.write_all(bytes)).map_err(CliError::for_file(&entry.name))?;
-        entry.crc = crc32c::crc32c_append(entry.crc, bytes);
+        entry.crc = wire::checksum::crc32c_append(entry.crc, bytes);
         entry.bytes += bytes.len() as u64;
         self.bytes += bytes.len() as u64;
         progress::set_status(format!("{} read", format_size(self.bytes as i64)));

@@ -131,7 +131,7 @@ impl QueueFiles {
                 Rc::new(OverflowFile { queue: Rc::clone(self), path, len: Cell::new(0) })
             }
         };
-        let (position, len, crc) = (file.len.get(), block.len() as u32, crc32c::crc32c(&block));
+        let (position, len, crc) = (file.len.get(), block.len() as u32, wire::checksum::crc32c(&block));
         file.resize(position + u64::from(len));
         let options = OpenOptions::new().write(true).create_new(position == 0);
         File::open(&file.path, &options).await?.write_at(block, position).await?;
@@ -146,7 +146,7 @@ impl Extent {
         let (file, len) =
             (File::open(&self.file.path, &OpenOptions::new().read(true)).await?, self.len as usize);
         let (read, block) = file.read_at(BytesMut::with_capacity(len), len, self.position).await;
-        if read? != len || crc32c::crc32c(&block) != self.crc {
+        if read? != len || wire::checksum::crc32c(&block) != self.crc {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "checksum mismatch"));
         }
         Ok(block.freeze())

@@ -1,6 +1,7 @@
-//! Decides which partitions leave a saturated shard. This is a pure state machine, whose clock is the number of samples.
+//! Decides which partitions leave a saturated shard. This is a pure state machine, whose clock is its samples.
 //!
 //! A shard is saturated if it has used [`SATURATED_LOAD`] of one resource in [`SATURATED_SAMPLES`] consecutive samples.
+//! The samples are short while any shard is busy, so that a burst is spread within about two seconds.
 //! A saturated shard hides how much more its partitions would use, so they are evened out over all shards of the disk
 //! at once. Several rules keep the result stable:
 //!
@@ -8,17 +9,19 @@
 //! - A target counts with its highest recent load, and the source with its lowest.
 //! - Targets are first assumed to be as throttled as the source, because a throttled thread looks idle below its limit.
 //! - The heaviest partition stays, because it would only saturate another shard. So do the lightest ones.
-//! - A partition that has moved rests for a while, and all loads are sampled again after a move.
+//! - All partitions that a plan has placed rest for a while, also those that it has left on the source. Later samples
+//!   would only differ by their noise. All loads are sampled again after a move.
 //! - Nothing moves because a shard is idle, so topics are never packed again.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use broker_config::ids::ShardId;
 use broker_shard::PartitionId;
 
 use crate::limits::{
-    FAILED_MOVE_REST_SAMPLES, LIGHT_PARTITIONS_SHARE, MOVE_GAIN_MIN, MOVED_REST_SAMPLES,
-    PROFILE_BACKOFF_SAMPLES_MAX, SATURATED_LOAD, SATURATED_SAMPLES,
+    BUSY_LOAD, BUSY_SAMPLE_INTERVAL, FAILED_MOVE_REST, LIGHT_PARTITIONS_SHARE, LOAD_SAMPLE_INTERVAL,
+    MOVE_GAIN_MIN, MOVED_REST, PROFILE_BACKOFF_MAX, SATURATED_LOAD, SATURATED_SAMPLES,
 };
 
 const CPU: usize = Resource::Cpu as usize;
@@ -70,10 +73,12 @@ pub(super) struct Plan {
 pub(super) struct Policy {
     disks: usize,
     shards: Vec<ShardState>,
-    /// The number of samples so far.
-    now: u64,
-    /// The sample until which each recently moved partition stays where it is.
-    resting: BTreeMap<PartitionId, u64>,
+    /// The length of the next sample.
+    pub(super) interval: Duration,
+    /// The total length of the samples so far.
+    now: Duration,
+    /// Until when each recently placed partition stays where it is.
+    resting: BTreeMap<PartitionId, Duration>,
 }
 
 #[derive(Debug, Default, Clone)]
@@ -82,10 +87,10 @@ struct ShardState {
     samples: VecDeque<Load>,
     /// The latest [`ShardSample::running`].
     running: f32,
-    /// The first sample after which the shard may be profiled again.
-    profile_from: u64,
-    /// The number of samples that were skipped after the last profile that led to no move.
-    backoff: u64,
+    /// From when the shard may be profiled again.
+    profile_from: Duration,
+    /// The pause after the last profile that led to no move.
+    backoff: Duration,
 }
 
 impl Resource {
@@ -115,12 +120,18 @@ impl Policy {
     /// Creates the policy of a node on which shard `i` belongs to disk `i % disks`.
     pub(super) fn new(shards: u32, disks: u32) -> Self {
         let shards = vec![ShardState::default(); shards as usize];
-        Self { disks: disks as usize, shards, now: 0, resting: BTreeMap::new() }
+        Self {
+            disks: disks as usize,
+            shards,
+            interval: LOAD_SAMPLE_INTERVAL,
+            now: Duration::ZERO,
+            resting: BTreeMap::new(),
+        }
     }
 
     /// Adds a sample of every shard. `None` stands for a shard that cannot write, and thus takes no part in moves.
     pub(super) fn observe(&mut self, samples: impl IntoIterator<Item = Option<ShardSample>>) {
-        self.now += 1;
+        self.now += std::mem::replace(&mut self.interval, LOAD_SAMPLE_INTERVAL);
         self.resting.retain(|_, until| self.now < *until);
         for (shard, sample) in self.shards.iter_mut().zip(samples) {
             let Some(ShardSample { load, running }) = sample else {
@@ -132,8 +143,11 @@ impl Policy {
             }
             shard.samples.push_back(load);
             shard.running = running;
+            if load[CPU].max(load[Resource::Commit as usize]) >= BUSY_LOAD {
+                self.interval = BUSY_SAMPLE_INTERVAL;
+            }
             if saturated(load).next().is_none() {
-                (shard.profile_from, shard.backoff) = (0, 0);
+                (shard.profile_from, shard.backoff) = Default::default();
             }
         }
     }
@@ -178,15 +192,20 @@ impl Policy {
                     Some((other, load))
                 };
                 let mut targets: Vec<_> = self.neighbors(shard.index()).filter_map(target).collect();
-                let moves = even_out(resource, lowest, self.candidates(resource, &partitions), &mut targets)?;
+                let candidates = self.candidates(resource, &partitions);
+                let moves = even_out(resource, lowest, &candidates, &mut targets)?;
+                self.resting.extend(candidates.iter().map(|(id, _)| (*id, self.now + MOVED_REST)));
                 for (other, load) in targets {
                     peaks[other] = Some(load);
                 }
                 Some(Plan { resource, moves })
             });
             let state = &mut self.shards[shard.index()];
-            state.backoff =
-                if plan.is_some() { 0 } else { (2 * state.backoff).clamp(1, PROFILE_BACKOFF_SAMPLES_MAX) };
+            state.backoff = if plan.is_some() {
+                Duration::ZERO
+            } else {
+                (2 * state.backoff).clamp(self.interval, PROFILE_BACKOFF_MAX)
+            };
             state.profile_from = self.now + state.backoff;
             plans.extend(plan);
         }
@@ -196,8 +215,7 @@ impl Policy {
     /// Records for each move of a plan whether it has succeeded.
     pub(super) fn record_attempts(&mut self, attempts: impl IntoIterator<Item = (PartitionId, bool)>) {
         for (id, has_moved) in attempts {
-            self.resting
-                .insert(id, self.now + if has_moved { MOVED_REST_SAMPLES } else { FAILED_MOVE_REST_SAMPLES });
+            self.resting.insert(id, self.now + if has_moved { MOVED_REST } else { FAILED_MOVE_REST });
         }
         self.forget_samples();
     }
@@ -232,12 +250,12 @@ fn saturated(load: Load) -> impl Iterator<Item = Resource> {
 fn even_out(
     resource: Resource,
     before: Load,
-    candidates: Vec<(PartitionId, Load)>,
+    candidates: &[(PartitionId, Load)],
     targets: &mut [(usize, Load)],
 ) -> Option<Vec<(PartitionId, ShardId)>> {
     let index = resource as usize;
     let (mut source, mut highest_target, mut moves) = (before, 0.0_f32, Vec::new());
-    for (id, load) in candidates {
+    for &(id, load) in candidates {
         let fits = |target: &Load| {
             let has_room = |other: usize| {
                 load[other] <= 0.0 || target[other] + load[other] < source[other].max(SATURATED_LOAD)

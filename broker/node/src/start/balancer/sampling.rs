@@ -15,8 +15,8 @@ use storage::limits::COMMIT_WINDOW_BYTES_MAX;
 
 use super::policy::{Load, Resource, ShardSample};
 use crate::limits::{
-    ACTIVE_WORK_BYTES_MIN, LOAD_SAMPLE_INTERVAL, PARTITIONS_PER_YIELD, PROFILED_PARTITIONS_MAX,
-    RECORD_WORK_BYTES, SATURATED_LOAD, SPARE_CPUS_MIN,
+    ACTIVE_WORK_BYTES_MIN, PARTITIONS_PER_YIELD, PROFILED_PARTITIONS_MAX, RECORD_WORK_BYTES, SATURATED_LOAD,
+    SPARE_CPUS_MIN,
 };
 
 /// The counters of one shard at one time.
@@ -55,6 +55,7 @@ pub(super) struct Activity {
     total: Load,
     /// Whether the machine had hardly any idle CPU time.
     is_machine_busy: bool,
+    interval: Duration,
 }
 
 /// The progress of one partition.
@@ -126,7 +127,9 @@ impl Interval {
         if activity.is_machine_busy && self.running < SATURATED_LOAD {
             movable[Resource::Cpu as usize] = 0.0;
         }
-        if activity.total[Resource::Cpu as usize] < ACTIVE_WORK_BYTES_MIN as f32 {
+        if activity.total[Resource::Cpu as usize]
+            < ACTIVE_WORK_BYTES_MIN as f32 * activity.interval.as_secs_f32()
+        {
             (movable[Resource::Cpu as usize], movable[Resource::Commit as usize]) = (0.0, 0.0);
         }
         let part =
@@ -146,7 +149,7 @@ impl Progress {
 }
 
 /// Measures the open partitions of a shard for one interval. The log's growth counts, so followers are covered too.
-pub(super) async fn measure_partitions(features: Rc<Features>) -> Activity {
+pub(super) async fn measure_partitions(features: Rc<Features>, interval: Duration) -> Activity {
     let context = &features.context;
     let (shard, mut budget) = (&context.shard, YieldBudget::every(PARTITIONS_PER_YIELD));
     let mut baseline = Vec::with_capacity(shard.partition_count());
@@ -155,7 +158,7 @@ pub(super) async fn measure_partitions(features: Rc<Features>) -> Activity {
         budget.step().await;
     }
     let (started_at, idle_before) = (reactor::now(), idle_cpu_seconds());
-    reactor::sleep(LOAD_SAMPLE_INTERVAL).await;
+    reactor::sleep(interval).await;
     let is_machine_busy = idle_before
         .zip(idle_cpu_seconds())
         .is_some_and(|(before, after)| after - before < SPARE_CPUS_MIN * started_at.elapsed().as_secs_f64());
@@ -186,6 +189,7 @@ pub(super) async fn measure_partitions(features: Rc<Features>) -> Activity {
         partitions: heaviest.into_iter().map(|((_, id), used)| (id, used)).collect(),
         total,
         is_machine_busy,
+        interval,
     }
 }
 
@@ -280,7 +284,12 @@ mod tests {
     /// Returns the CPU load, in thousandths, of a partition that does half of its shard's work.
     fn partition_load(times: [u64; 4], work: f32, is_machine_busy: bool) -> u32 {
         let partitions = vec![(PartitionId { topic: Uuid::ZERO, index: 0 }, [work, 0.0, 0.0, 0.0, 0.0])];
-        let activity = Activity { partitions, total: [2.0 * work, 0.0, 0.0, 0.0, 0.0], is_machine_busy };
+        let activity = Activity {
+            partitions,
+            total: [2.0 * work, 0.0, 0.0, 0.0, 0.0],
+            is_machine_busy,
+            interval: Duration::from_secs(1),
+        };
         (with_times(times).attribute(&activity)[0].1[Resource::Cpu as usize] * 1e3).round() as u32
     }
 
