@@ -31,8 +31,18 @@ struct Format {
     label: String,
 }
 
+/// The lock of one directory.
+pub(crate) struct Lock(File);
+
+impl Drop for Lock {
+    /// Closing would not release the lock while a child process, before its `exec`, has a copy of the descriptor.
+    fn drop(&mut self) {
+        let _ = self.0.unlock();
+    }
+}
+
 /// Takes the locks that a broker holds, without writing to them. A missing lock file is created if `may_create` is set.
-pub(crate) fn lock(dirs: &NodeDirs, may_create: bool) -> Result<Vec<File>> {
+pub(crate) fn lock(dirs: &NodeDirs, may_create: bool) -> Result<Vec<Lock>> {
     let mut locks = Vec::new();
     for dir in dirs.data.iter().chain(&dirs.commit_logs) {
         check_owner(dir)?;
@@ -43,7 +53,7 @@ pub(crate) fn lock(dirs: &NodeDirs, may_create: bool) -> Result<Vec<File>> {
             file => file.map_err(UpgradeError::io(&path))?,
         };
         match file.try_lock() {
-            Ok(()) => locks.push(file),
+            Ok(()) => locks.push(Lock(file)),
             Err(TryLockError::WouldBlock) => return Err(UpgradeError::InUse(dir.clone())),
             Err(TryLockError::Error(error)) => return Err(UpgradeError::Io(path, error)),
         }
@@ -54,9 +64,12 @@ pub(crate) fn lock(dirs: &NodeDirs, may_create: bool) -> Result<Vec<File>> {
 /// Keeps root out of another user's directory. The broker could not open root's files, and root would follow that user's
 /// symbolic links.
 fn check_owner(dir: &Path) -> Result<()> {
-    let owner_of = |path: &Path| Ok(std::fs::metadata(path).map_err(UpgradeError::io(path))?.uid());
-    let owner = owner_of(dir)?;
-    if owner != 0 && owner_of(Path::new("/proc/self"))? == 0 {
+    let owner_of = |path: &Path| fs::metadata(path).ok().map(|metadata| metadata.uid());
+    // A mount point often belongs to root, although the broker's files in it do not.
+    let owners = [owner_of(dir), owner_of(&dir.join("lock"))];
+    if let Some(owner) = owners.into_iter().flatten().find(|owner| *owner != 0)
+        && owner_of(Path::new("/proc/self")) == Some(0)
+    {
         let reason =
             format!("belongs to another user: run the command as that user, with sudo -u '#{owner}'");
         return Err(UpgradeError::refused(dir, &reason));

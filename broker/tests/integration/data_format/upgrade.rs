@@ -193,16 +193,18 @@ fn killed_running_or_incomplete_node_is_refused_without_a_change() {
 }
 
 #[test]
-fn upgrade_by_root_leaves_the_files_to_their_owner() {
+fn root_is_refused_on_the_files_of_another_user() {
     let dir = extract(&CLUSTER[2..]);
     let files = || files_under(&dir.path().join("3"));
-    // Only root can give files away. For anyone else, this tests that the owner stays the same.
-    let user = Some(dir.path().metadata().unwrap().uid()).filter(|user| *user != 0).unwrap_or(4_711);
-    for file in files() {
-        std::os::unix::fs::chown(file, Some(user), None).unwrap();
+    // Only root can give files away. For anyone else, this tests that the owner is accepted.
+    if dir.path().metadata().unwrap().uid() != 0 {
+        return drop(CLUSTER[2].upgrade(dir.path(), "").unwrap());
     }
-    CLUSTER[2].upgrade(dir.path(), "").unwrap();
-    assert!(files().iter().all(|file| file.metadata().unwrap().uid() == user));
+    fs::write(dir.path().join("3/lock"), "").unwrap();
+    for file in files() {
+        std::os::unix::fs::chown(file, Some(4_711), None).unwrap();
+    }
+    assert_refused(dir.path(), &["sudo -u '#4711'"], || CLUSTER[2].upgrade(dir.path(), ""));
 }
 
 impl Layout {
