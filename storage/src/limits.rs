@@ -192,8 +192,8 @@ pub const GATHER_STEP_BYTES: u64 = 128 << 10;
 pub const ZERO_COPY_WRITE_BYTES_MIN: usize = 8 << 10;
 /// Maximum space preallocated in the active segment of a high-throughput partition.
 pub const PREALLOCATE_BYTES_MAX: u64 = 16 << 20;
-/// Maximum preallocation as a fraction of the segment's current size.
-pub const PREALLOCATE_DIVISOR: u64 = 4;
+/// Maximum preallocation as a fraction of the segment's current size. An idle partition keeps it until its segment rolls.
+pub const PREALLOCATE_DIVISOR: u64 = 32;
 /// Size of a single writeback at which preallocation starts for the segment.
 pub const PREALLOCATE_THRESHOLD_BYTES: u64 = 1 << 20;
 /// Writeback under memory pressure stops when dirty data has dropped to this fraction of the dirty budget.

@@ -21,6 +21,7 @@ pub(crate) mod stored_bytes;
 pub(crate) mod tail;
 pub(crate) mod time_index;
 pub(crate) mod transactions;
+mod truncation;
 pub(crate) mod watch;
 
 use std::cell::{Cell, RefCell};
@@ -43,12 +44,9 @@ use flagged::FlaggedBatches;
 use index_budget::IndexBudget;
 use leader_epochs::LeaderEpochs;
 use notifier::Watchers;
-use offset_index::OffsetIndex;
-use open_indexes::OpenIndexes;
 use segment::{Segment, SegmentAppend};
 use stored_bytes::StoredBytes;
 use tail::{Chunk, LogPosition, Tail};
-use time_index::TimeIndex;
 use transactions::{TransactionRole, Transactions};
 use watch::Watcher;
 
@@ -613,67 +611,6 @@ impl LogCore {
         released
     }
 
-    /// Truncates the log to `to`, which is either the log end offset or the base offset of the batch at `at`.
-    /// Returns the dirty bytes that no longer need writeback.
-    ///
-    /// The affected segment is closed there, and the log continues in a segment of the next generation. If
-    /// that segment was finalized, `loaded_indexes` holds its indexes; without them, reads scan it until it
-    /// is finalized again.
-    pub(crate) fn truncate(
-        &mut self,
-        to: Offset,
-        at: LogPosition,
-        loaded_indexes: Option<(OffsetIndex, TimeIndex)>,
-    ) -> u64 {
-        assert!(self.start_staged <= to && to <= self.end && self.flushed == self.end);
-        self.epochs.truncate_end(to);
-        self.changed = true;
-        if to == self.end {
-            return 0;
-        }
-        let next = self.next_generation(to);
-        self.remove_segments_from(
-            self.segments.partition_point(|segment| LogPosition { segment: segment.id, position: 0 } < at),
-        );
-        if at.position > 0 {
-            let memory = Rc::clone(&self.index_memory);
-            let segment = self.active_mut();
-            assert!(segment.id == at.segment);
-            let removed_bytes = segment.bytes - at.position;
-            segment.truncate(to, at.position, || {
-                let (offsets, times) = loaded_indexes.unwrap_or_default();
-                OpenIndexes::from_files(offsets, times, memory)
-            });
-            self.bytes.remove(removed_bytes);
-        }
-        self.tail.truncate(at);
-        self.producers.truncate(to);
-        self.transactions.iter_mut().for_each(|transactions| transactions.truncate(to));
-        self.truncate_cleaned(to);
-        self.high_watermark = self.high_watermark.map(|before| before.min(to));
-        self.continue_in(next, at.segment.base);
-        self.trim_flagged();
-        self.remove_segments_below_start()
-    }
-
-    /// Empties the log and restarts it at `start`, which may be above or below its current records. The
-    /// latest marked epoch is kept.
-    pub(crate) fn truncate_fully_and_start_at(&mut self, start: Offset) {
-        assert!(start >= Offset::ZERO && self.flushed == self.end);
-        let next = self.next_generation(start);
-        self.remove_segments_from(0);
-        self.tail.clear();
-        self.epochs = LeaderEpochs::new();
-        self.producers.clear();
-        self.transactions.iter_mut().for_each(|transactions| transactions.truncate(Offset::ZERO));
-        self.truncate_cleaned(Offset::ZERO);
-        self.flagged = None;
-        (self.start, self.start_staged) = (start, start);
-        self.high_watermark = self.high_watermark.map(|_| start);
-        self.continue_in(next, next.base);
-        assert!(self.bytes.get() == 0);
-    }
-
     /// Starts a leader epoch at the log end offset.
     pub(crate) fn mark_epoch(&mut self, epoch: LeaderEpoch) {
         assert!(self.accepts_epoch(epoch));
@@ -685,35 +622,6 @@ impl LogCore {
     /// Returns whether `epoch` is at least the log's latest leader epoch.
     pub(crate) fn accepts_epoch(&self, epoch: LeaderEpoch) -> bool {
         self.epochs.latest().is_none_or(|latest| latest.epoch <= epoch)
-    }
-
-    /// Returns the id of the segment that follows a truncation. The active segment always has the latest
-    /// truncation generation, because compaction never replaces it.
-    fn next_generation(&self, base: Offset) -> SegmentId {
-        let step = u32::from(!is_injected(InjectedBug::GenerationNotBumped));
-        SegmentId::new(base.0, self.active().id.generation.0 + step)
-    }
-
-    /// Removes the segments from `index` onwards.
-    fn remove_segments_from(&mut self, index: usize) {
-        for removed in self.segments.drain(index..) {
-            self.bytes.remove(removed.bytes);
-            self.pending_deletion.push(removed.id);
-        }
-    }
-
-    /// Continues the log in the new segment `next` after a truncation, and invalidates cached state for the
-    /// segments from `changed` onwards.
-    fn continue_in(&mut self, next: SegmentId, changed: SegmentBase) {
-        assert!(self.segments.back().is_none_or(|last| last.id < next && last.next_offset == next.offset()));
-        self.segments.push_back(Segment::new(next));
-        for below in [&self.synced_below, &self.finalized_below] {
-            below.set(below.get().min(changed));
-        }
-        self.checkpointed_below = self.checkpointed_below.min(changed);
-        (self.end, self.flushed, self.flushed_position) = (next.offset(), next.offset(), self.end_position());
-        self.changed = true;
-        self.carried = false;
     }
 
     /// Returns the contiguous in-memory bytes of a segment that start at `from`, up to `to`.

@@ -564,19 +564,24 @@ fn scrubber_reports_corruption_that_no_client_reads() {
 
 #[test]
 fn committed_batches_are_verified_again_after_eviction() {
-    assert_eq!(corrupt_device_below_page_cache(10_000), 0);
+    assert_eq!(corrupt_device_below_page_cache(10_000, "commit.bypass.min.bytes=0"), 0);
 }
 
 #[test]
 fn batches_that_bypass_the_commit_log_are_verified_again_after_eviction() {
-    assert_ne!(corrupt_device_below_page_cache(800_000), 0, "no batch bypassed the commit log");
+    assert_ne!(
+        corrupt_device_below_page_cache(800_000, "commit.bypass.min.bytes=524288"),
+        0,
+        "no batch bypassed the commit log"
+    );
 }
 
 /// Corrupts a batch on the device after the running broker has written and served it, and evicts its segment.
 /// Returns the bytes that bypassed the commit log.
-fn corrupt_device_below_page_cache(record_bytes: usize) -> u64 {
+fn corrupt_device_below_page_cache(record_bytes: usize, bypass: &str) -> u64 {
     let (disk, mut random) = (new_disk(), Rng::with_seed(9));
-    let settings = ["cores=1", "dirty.bytes=2097152", "tail.bytes=1048576", "commit.log.bytes=8388608"];
+    let settings =
+        ["cores=1", "dirty.bytes=2097152", "tail.bytes=1048576", "commit.log.bytes=8388608", bypass];
     let broker = Broker::spawn_in(Some(&disk.path().join("data")), &[], &settings);
     Admin::new(&broker).create_named(TOPIC, 1);
     // Most of the records do not fit into the broker's own memory.
@@ -592,7 +597,8 @@ fn corrupt_device_below_page_cache(record_bytes: usize) -> u64 {
     let is_segment = |path: &PathBuf| path.extension().is_some_and(|kind| kind == "log");
     let is_ours = |path: &PathBuf| path.to_string_lossy().contains(&format!("/{TOPIC}-0-"));
     let segment = files(&broker.data_dir()).into_iter().filter(is_segment).find(is_ours).unwrap();
-    // Unless the writes were direct, the first read already finds the segment in the page cache.
+    // Large reads do not load what was written directly.
+    fs::read(&segment).unwrap();
     for _ in 0..3 {
         assert_topic_contains(broker.bootstrap(), TOPIC, 1, &sent);
     }

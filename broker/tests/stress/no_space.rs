@@ -474,6 +474,7 @@ fn fill_completely_and_recover(disk: &LoopDisk) {
         "free.bytes.min=33554432",
         "dirty.bytes=8388608",
         "commit.log.bytes=16777216",
+        "commit.bypass.min.bytes=524288",
         "log.segment.bytes=4194304",
         "group.initial.rebalance.delay.ms=0",
     ];

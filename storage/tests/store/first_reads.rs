@@ -225,7 +225,8 @@ fn data_is_validated_again_after_it_leaves_the_page_cache() {
         run(move || async move {
             let (store, _) = open(options, &specs).await;
             let log = store.create_log(spec(1)).unwrap();
-            // Large reads would bypass the page cache.
+            // The first read may bypass the page cache, and large ones always would.
+            read_all(&log, 1).await;
             let good = read_all(&log, 1).await;
             let cached = log.read(Offset(0), usize::MAX, Offset::MAX).await.unwrap();
             assert!(matches!(cached.parts[..], [ReadPart::File { .. }]), "cached data should not be copied");

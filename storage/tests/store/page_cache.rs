@@ -70,10 +70,10 @@ fn busy_shard_writes_directly_except_for_a_lagging_reader() {
         let direct_percent = async |log: &Log, rounds: u64, is_read: bool| {
             let before = store.stats();
             for _ in 0..rounds {
-                append(&store, log, &batch(&value(0, BATCH_BYTES))).await;
                 if is_read {
                     log.read(Offset(0), 1, Offset::MAX).await.unwrap();
                 }
+                append(&store, log, &batch(&value(0, BATCH_BYTES))).await;
             }
             store.checkpoint().await.unwrap();
             let after = store.stats();

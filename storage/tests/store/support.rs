@@ -60,7 +60,8 @@ pub(crate) fn temp_dir() -> tempfile::TempDir {
     tempfile::Builder::new().prefix("storage-").tempdir_in(target).expect("create temporary directory")
 }
 
-/// Returns options with a small commit log: 1 MiB in files of 256 KiB.
+/// Returns options with a small commit log: 1 MiB in files of 256 KiB. The bypass is off, because on a real disk its
+/// use would depend on the load of the machine.
 pub(crate) fn options(dir: &Path) -> StoreOptions {
     StoreOptions {
         commit_log_bytes: 1 << 20,
@@ -69,6 +70,7 @@ pub(crate) fn options(dir: &Path) -> StoreOptions {
         dirty_bytes: 512 << 10,
         tail_bytes: 256 << 10,
         free_bytes_min: 0,
+        bypass_bytes_min: None,
         ..StoreOptions::new(dir, 0)
     }
 }

@@ -92,7 +92,7 @@ fn later_sources_take_precedence() {
 #[test]
 fn direct_segment_writes_require_direct_io() {
     let error = error_of("storage.segment.writes=direct\nstorage.o_direct=false\n");
-    assert!(error.contains("must be buffered with storage.o_direct=false"), "{error}");
+    assert!(error.contains("must be auto or buffered with storage.o_direct=false"), "{error}");
 }
 
 #[test]

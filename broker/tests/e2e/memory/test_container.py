@@ -75,7 +75,9 @@ class Writer:
 class SmallContainer(unittest.TestCase):
     def start(self, limit_bytes):
         self.container = Container(self, limit_bytes)
-        self.node = Corelane(WORK, free_port(), settings={"admin.listener": f"127.0.0.1:{free_port()}"})
+        # Buffered writes put the most pressure on the container.
+        settings = {"storage.segment.writes": "buffered", "commit.bypass.min.bytes": 524_288}
+        self.node = Corelane(WORK, free_port(), settings=settings | {"admin.listener": f"127.0.0.1:{free_port()}"})
         self.addCleanup(self.node.wipe)
         self.node.start(self.container.prefix)
         with self.node.client() as client:

@@ -20,24 +20,24 @@ const PRODUCER: [(&str, &str); 3] = [("acks", "all"), ("retries", "0"), ("batch.
 
 #[test]
 fn committed_batches_survive_failed_writeback_and_power_cuts() {
-    let bypassed_bytes = run(20_000);
+    let bypassed_bytes = run(20_000, "commit.bypass.min.bytes=0");
     assert!(bypassed_bytes.is_none_or(|bytes| bytes == 0));
 }
 
 #[test]
 fn batches_that_bypass_the_commit_log_survive_failed_writeback_and_power_cuts() {
-    assert_ne!(run(800_000), Some(0), "no batch bypassed the commit log");
+    assert_ne!(run(800_000, "commit.bypass.min.bytes=524288"), Some(0), "no batch bypassed the commit log");
 }
 
 /// Returns the bytes that bypassed the commit log, or `None` if power cuts cannot be tested.
-fn run(record_bytes: usize) -> Option<u64> {
+fn run(record_bytes: usize, bypass: &str) -> Option<u64> {
     let seed = env_or("CRASH_SEED", now_ms() as u64);
     println!("reproduce with CRASH_SEED={seed}");
     let (mut disk, mut random) = (new_disk()?, Rng::with_seed(seed));
     // The commit log gets the same bytes, so it must be on another device.
     let commit_log_dir = tempfile::tempdir().unwrap();
     let commit_log = format!("commit.log.dir={}", commit_log_dir.path().display());
-    let settings = ["cores=1", "dirty.bytes=4194304", "commit.bypass.min.bytes=524288", &commit_log];
+    let settings = ["cores=1", "dirty.bytes=4194304", bypass, &commit_log];
     let mut broker =
         Broker::spawn_in(Some(&disk.path().join("data")), &[], &[&DISK_SETTINGS[..], &settings].concat());
     Admin::new(&broker).create_named(TOPIC, 1);

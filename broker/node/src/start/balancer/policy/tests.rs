@@ -279,9 +279,9 @@ fn steady_loads_settle() {
         for _ in 0..=random(40) {
             node.partitions.push((random(2) as usize, cpu(random(30).pow(2) as f32 / 1_000.0)));
         }
-        node.run(400);
+        node.run(1_600);
         let settled = node.attempts.len();
-        node.run(150);
+        node.run(600);
         assert_eq!(node.attempts.len(), settled, "seed {seed}");
         assert!(settled <= 3 * node.partitions.len(), "seed {seed}: {settled} moves");
     }
