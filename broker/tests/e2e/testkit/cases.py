@@ -93,10 +93,10 @@ class ReferenceRabbitMq(Endpoints):
 class LocalRabbitMq(RabbitMq, Endpoints):
     """A RabbitMQ with the management API, which a test starts and may restart. It is its own only node."""
 
-    def __init__(self, settings=None, plugins=(), secure=False):
+    def __init__(self, settings=None, plugins=(), secure=False, **options):
         self.nodes, self.secure, self.amqp_port, self.management_port = [self], secure, free_port(2), free_port()
         listeners = listener_settings(self.amqp_port, self.management_port, secure)
-        super().__init__(WORK, self.amqp_port, listeners | (settings or {}), ["rabbitmq_management", *plugins])
+        super().__init__(WORK, self.amqp_port, listeners | (settings or {}), ["rabbitmq_management", *plugins], **options)
         # Erlang's busy waiting makes a start take minutes on a loaded machine.
         self.erlang_options += " +sbwt none +sbwtdcpu none +sbwtdio none"
         suffix = "s" if secure else ""

@@ -356,3 +356,45 @@ class Shovel(BrokerTest):
         environment = os.environ | {"PATH": f"{os.path.dirname(BINARY)}:{os.environ['PATH']}"}
         output = subprocess.check_output([ROOT / "examples/shovel.sh", *map(str, ports)], env=environment, text=True)
         self.assertRegex(output, r"(?s)moved 3 messages.*order\.placed.*order\.paid.*order\.shipped")
+
+
+class OlderSources(BrokerTest):
+    """Before 4.2.5, RabbitMQ reports delivery limits only in its statistics."""
+
+    settings = {}
+
+    def check(self, release, default_outcome):
+        rabbitmq = LocalRabbitMq(secure=SECURE, release=release)
+        self.addCleanup(rabbitmq.wipe)
+        rabbitmq.start()
+        vhost = unique("vhost")
+        source, target = Side(self, rabbitmq, vhost), Side(self, self.broker, vhost)
+
+        def await_outcome(queue, code, note):
+            def has_outcome():
+                run = Run(source, target, ["--vhost", vhost, queue])
+                run.process.communicate(timeout=TIMEOUT)
+                self.assertTrue(code == 0 or run.process.returncode, "the shovel did not refuse")
+                return run.process.returncode == code and note in run.log.read_text()
+
+            self.eventually(has_outcome, interval=0.5)
+
+        source.api("PUT", f"policies/{vhost}/three", {"pattern": "^limited$", "definition": {"delivery-limit": 3}})
+        for queue in "plain", "limited":
+            for side in source, target:
+                side.declare(queue, {"x-queue-type": "quorum"})
+            source.fill(queue, range(5))
+        await_outcome("plain", *default_outcome)
+        await_outcome("limited", 1, "the lowest limit is 3")
+        source.api("DELETE", f"policies/{vhost}/three")
+        if default_outcome[0]:
+            policy = {"pattern": ".*", "apply-to": "quorum_queues", "definition": {"delivery-limit": -1}}
+            source.api("PUT", f"operator-policies/{vhost}/shovel", policy)
+        await_outcome("limited", 0, "")
+        self.assertEqual(target.numbers("limited"), list(range(5)))
+
+    def test_rabbitmq_3_13_has_only_the_limits_of_policies(self):
+        self.check("3.13.7", (0, ""))
+
+    def test_rabbitmq_4_1_has_a_default_limit(self):
+        self.check("4.1.3", (1, "the lowest limit is 20"))

@@ -14,11 +14,13 @@ use super::args::ShovelArgs;
 use super::connection::explain;
 use super::endpoint::{self, Endpoint};
 use super::limits::{CONNECT_TIMEOUT, LISTING_BYTES_MAX, LISTING_TIMEOUT};
-use super::report::{Queue, State, Status};
+use super::report::{DeliveryLimit, Queue, State, Status};
 
 /// Returns the selected queues. Fails if a named queue cannot be drained, or if a delivery limit endangers messages.
 pub(super) fn list(source: &Endpoint, args: &ShovelArgs) -> Result<Vec<Queue>, CliError> {
-    let mut queues: Vec<_> = fetch(source, args)?.iter().map(parse).collect();
+    // With statistics, RabbitMQ reports the settings of its last sample instead of the current ones.
+    let mut queues: Vec<_> =
+        fetch(source, args, "disable_stats=true&enable_queue_totals=true")?.iter().map(parse).collect();
     queues.retain(|queue| args.all || args.queues.contains(&queue.name));
     queues.sort_by(|a, b| (&a.vhost, &a.name).cmp(&(&b.vhost, &b.name)));
     for name in &args.queues {
@@ -30,24 +32,65 @@ pub(super) fn list(source: &Endpoint, args: &ShovelArgs) -> Result<Vec<Queue>, C
             return Err(CliError::Failed(format!("cannot drain {queue}: {reason}")));
         }
     }
-    let limited: Vec<_> = queues.iter().filter_map(|queue| Some((queue.delivery_limit?, queue))).collect();
-    match limited.iter().min_by_key(|(limit, _)| *limit) {
-        Some((limit, queue)) if !args.allow_delivery_limit => Err(CliError::Failed(format!(
+    if queues.iter().any(|queue| queue.delivery_limit == DeliveryLimit::Unknown) {
+        add_sampled_limits(source, args, &mut queues)?;
+    }
+    if !args.allow_delivery_limit {
+        check_delivery_limits(&queues)?;
+    }
+    Ok(queues)
+}
+
+/// Takes the unknown delivery limits from the source's statistics, which are a few seconds old. RabbitMQ before 4.2.5
+/// reports neither the limit nor the policies of a queue anywhere else.
+fn add_sampled_limits(source: &Endpoint, args: &ShovelArgs, queues: &mut [Queue]) -> Result<(), CliError> {
+    let overview = get(source, args, "overview")?;
+    // RabbitMQ 3 has no default limit, and does not report the effective one.
+    let has_no_default =
+        overview["rabbitmq_version"].as_str().is_some_and(|version| version.starts_with("3."));
+    for row in
+        fetch(source, args, "columns=name,vhost,type,arguments,delivery_limit,effective_policy_definition")?
+    {
+        let sampled = parse(&row);
+        let Ok(index) =
+            queues.binary_search_by_key(&(&sampled.vhost, &sampled.name), |it| (&it.vhost, &it.name))
+        else {
+            continue;
+        };
+        let is_unlimited = has_no_default && !row["effective_policy_definition"].is_null();
+        if queues[index].delivery_limit == DeliveryLimit::Unknown {
+            queues[index].delivery_limit = match sampled.delivery_limit {
+                DeliveryLimit::Unknown if is_unlimited => DeliveryLimit::Unlimited,
+                limit => limit,
+            };
+        }
+    }
+    Ok(())
+}
+
+fn check_delivery_limits(queues: &[Queue]) -> Result<(), CliError> {
+    let limited = || queues.iter().filter(|queue| queue.delivery_limit != DeliveryLimit::Unlimited);
+    let Some(queue) = limited().min_by_key(|queue| queue.delivery_limit) else { return Ok(()) };
+    let risk = "Each interruption of the shovel counts as a delivery, and the source drops or dead-letters the messages \
+                that exceed the limit. Pass --allow-delivery-limit to accept that.";
+    Err(CliError::Failed(match queue.delivery_limit {
+        DeliveryLimit::Deliveries(limit) => format!(
             "nothing was moved, because the source limits the deliveries of {}; the lowest limit is {limit}, on \
-             {queue}. Each interruption of the shovel counts as a delivery, and the source drops or dead-letters the \
-             messages that exceed the limit. Pass --allow-delivery-limit to accept that. If the source is RabbitMQ \
-             and the limit is its default, you can lift it instead:\n  \
-             {}",
-            pluralize(limited.len(), "queue"),
+             {queue}. {risk} If the source is RabbitMQ and the limit is its default, you can lift it instead, which \
+             can take a few seconds:\n  {}",
+            pluralize(limited().count(), "queue"),
             CommandLine::new("rabbitmqctl set_operator_policy")
                 .name("shovel")
                 .name(".*")
                 .name(r#"{"delivery-limit": -1}"#)
                 .option("--vhost", &queue.vhost)
                 .flags("--apply-to quorum_queues"),
-        ))),
-        _ => Ok(queues),
-    }
+        ),
+        _ => format!(
+            "nothing was moved, because the source does not report the delivery limit of {queue}. Try again if the \
+             queue is new, and check that the source collects statistics. {risk}"
+        ),
+    }))
 }
 
 fn parse(row: &Value) -> Queue {
@@ -62,7 +105,6 @@ fn parse(row: &Value) -> Queue {
     } else {
         State::Unfinished
     };
-    // RabbitMQ 3 has no default limit, and does not report the effective one.
     let limits = [
         &row["delivery_limit"],
         &row["arguments"]["x-delivery-limit"],
@@ -73,16 +115,29 @@ fn parse(row: &Value) -> Queue {
     Queue {
         vhost: text("vhost"),
         name: text("name"),
-        delivery_limit: limits
-            .into_iter()
-            .filter_map(Value::as_u64)
-            .min()
-            .filter(|_| row["type"] == "quorum"),
+        delivery_limit: match limits.into_iter().filter_map(Value::as_u64).min() {
+            _ if row["type"] != "quorum" => DeliveryLimit::Unlimited,
+            Some(limit) => DeliveryLimit::Deliveries(limit),
+            None if row["delivery_limit"].is_null() => DeliveryLimit::Unknown,
+            None => DeliveryLimit::Unlimited,
+        },
         status: Status { state, moved: 0, moved_bytes: 0, remaining }.into(),
     }
 }
 
-fn fetch(source: &Endpoint, args: &ShovelArgs) -> Result<Vec<Value>, CliError> {
+fn fetch(source: &Endpoint, args: &ShovelArgs, query: &str) -> Result<Vec<Value>, CliError> {
+    let vhost =
+        source.vhost.as_ref().map(|vhost| format!("/{}", utf8_percent_encode(vhost, NON_ALPHANUMERIC)));
+    match get(source, args, &format!("queues{}?{query}", vhost.unwrap_or_default()))? {
+        Value::Array(rows) => Ok(rows),
+        _ => Err(CliError::Failed(
+            "the source's response is not a list of queues; check --from-management".to_owned(),
+        )),
+    }
+}
+
+/// Requests `path` from the source's management API.
+fn get(source: &Endpoint, args: &ShovelArgs, path: &str) -> Result<Value, CliError> {
     let (host, _) = source.addresses[0].rsplit_once(':').unwrap_or_default();
     let base = match &args.from_management {
         Some(url) if url.contains('@') || !(url.starts_with("http://") || url.starts_with("https://")) => {
@@ -101,18 +156,14 @@ fn fetch(source: &Endpoint, args: &ShovelArgs) -> Result<Vec<Value>, CliError> {
         .max_redirects(0)
         .timeout_connect(Some(CONNECT_TIMEOUT))
         .timeout_global(Some(LISTING_TIMEOUT));
-    let vhost =
-        source.vhost.as_ref().map(|vhost| format!("/{}", utf8_percent_encode(vhost, NON_ALPHANUMERIC)));
-    // With statistics, RabbitMQ reports the settings of its last sample instead of the current ones.
-    let url =
-        format!("{base}/api/queues{}?disable_stats=true&enable_queue_totals=true", vhost.unwrap_or_default());
+    let url = format!("{base}/api/{path}");
     let login = BASE64_STANDARD.encode(format!("{}:{}", source.user, source.password));
     let response =
         https::agent(config.build(), tls).get(url).header("Authorization", format!("Basic {login}")).call();
     let body = response.and_then(|mut it| it.body_mut().with_config().limit(LISTING_BYTES_MAX).read_to_vec());
     let reason = match body.map(|body| serde_json::from_slice(&body)) {
-        Ok(Ok(Value::Array(rows))) => return Ok(rows),
-        Ok(_) => "the response is not a list of queues; check --from-management".to_owned(),
+        Ok(Ok(value)) => return Ok(value),
+        Ok(Err(_)) => "the response is not a list of queues; check --from-management".to_owned(),
         Err(ureq::Error::StatusCode(401 | 403)) => {
             format!(
                 "check the password of '{}', and that it has permissions and the tag management",
@@ -135,6 +186,17 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn quorum_queue_without_a_reported_limit_is_refused() {
+        let check = |row| check_delivery_limits(&[parse(&row)]).map_err(|error| error.to_string());
+        assert!(check(json!({ "type": "quorum" })).unwrap_err().contains("does not report"));
+        assert!(
+            check(json!({ "type": "quorum", "delivery_limit": 20 })).unwrap_err().contains("limit is 20")
+        );
+        assert_eq!(check(json!({ "type": "quorum", "delivery_limit": "unlimited" })), Ok(()));
+        assert_eq!(check(json!({ "type": "classic" })), Ok(()));
+    }
 
     /// Publishing to such a queue appends to its topic, so moving it would repeat records for every other reader.
     #[test]

@@ -17,7 +17,7 @@ use wire::amqp::method::{BasicAck, BasicConsume, BasicQos, Method};
 use super::connection::{Connection, Failure};
 use super::endpoint::Endpoint;
 use super::limits::{BACKOFF_MAX, INTERRUPT_GRACE_PERIOD, POLL_INTERVAL, STALL_REPORT_DELAY};
-use super::report::{Queue, State};
+use super::report::{DeliveryLimit, Queue, State};
 use super::target::{Confirm, Target};
 
 /// The settings that apply to all queues.
@@ -74,7 +74,9 @@ impl Mover<'_> {
         let result = self.subscribe(&mut source).and_then(|()| self.drain(&mut source));
         let is_wasted = !source.inbox().is_empty() && self.queue.status().moved == moved;
         match result {
-            Err(Failure::Transient(cause)) if is_wasted && self.queue.delivery_limit.is_some() => {
+            Err(Failure::Transient(cause))
+                if is_wasted && self.queue.delivery_limit != DeliveryLimit::Unlimited =>
+            {
                 Err(Failure::Permanent(format!("{cause}; further attempts would use up the delivery limit")))
             }
             result => result,

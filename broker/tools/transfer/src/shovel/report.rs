@@ -16,9 +16,17 @@ use super::limits::REPORT_INTERVAL;
 pub(super) struct Queue {
     pub(super) vhost: String,
     pub(super) name: String,
-    /// How often the source redelivers a message, if that is limited.
-    pub(super) delivery_limit: Option<u64>,
+    pub(super) delivery_limit: DeliveryLimit,
     pub(super) status: Mutex<Status>,
+}
+
+/// How often the source redelivers a message before it drops or dead-letters it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum DeliveryLimit {
+    Deliveries(u64),
+    /// The source does not report it, so it may be limited.
+    Unknown,
+    Unlimited,
 }
 
 /// The progress of one queue in this run.
