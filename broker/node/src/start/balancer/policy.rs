@@ -77,8 +77,10 @@ pub(super) struct Policy {
     pub(super) interval: Duration,
     /// The total length of the samples so far.
     now: Duration,
-    /// Until when each recently placed partition stays where it is.
+    /// Until when each recently moved partition stays where it is.
     resting: BTreeMap<PartitionId, Duration>,
+    /// Until when each partition that a plan has considered moves only for lack of memory, which is not noise.
+    placed: BTreeMap<PartitionId, Duration>,
 }
 
 #[derive(Debug, Default, Clone)]
@@ -126,6 +128,7 @@ impl Policy {
             interval: LOAD_SAMPLE_INTERVAL,
             now: Duration::ZERO,
             resting: BTreeMap::new(),
+            placed: BTreeMap::new(),
         }
     }
 
@@ -133,6 +136,7 @@ impl Policy {
     pub(super) fn observe(&mut self, samples: impl IntoIterator<Item = Option<ShardSample>>) {
         self.now += std::mem::replace(&mut self.interval, LOAD_SAMPLE_INTERVAL);
         self.resting.retain(|_, until| self.now < *until);
+        self.placed.retain(|_, until| self.now < *until);
         for (shard, sample) in self.shards.iter_mut().zip(samples) {
             let Some(ShardSample { load, running }) = sample else {
                 shard.samples.clear();
@@ -194,7 +198,7 @@ impl Policy {
                 let mut targets: Vec<_> = self.neighbors(shard.index()).filter_map(target).collect();
                 let candidates = self.candidates(resource, &partitions);
                 let moves = even_out(resource, lowest, &candidates, &mut targets)?;
-                self.resting.extend(candidates.iter().map(|(id, _)| (*id, self.now + MOVED_REST)));
+                self.placed.extend(candidates.iter().map(|(id, _)| (*id, self.now + MOVED_REST)));
                 for (other, load) in targets {
                     peaks[other] = Some(load);
                 }
@@ -215,6 +219,7 @@ impl Policy {
     /// Records for each move of a plan whether it has succeeded.
     pub(super) fn record_attempts(&mut self, attempts: impl IntoIterator<Item = (PartitionId, bool)>) {
         for (id, has_moved) in attempts {
+            self.placed.remove(&id);
             self.resting.insert(id, self.now + if has_moved { MOVED_REST } else { FAILED_MOVE_REST });
         }
         self.forget_samples();
@@ -237,7 +242,10 @@ impl Policy {
             left -= weight(candidate);
             is_heavy
         });
-        heavy.skip(1).filter(|(id, _)| !self.resting.contains_key(id)).collect()
+        let is_noisy = matches!(resource, Resource::Cpu | Resource::Commit);
+        let is_held =
+            |id: &PartitionId| self.resting.contains_key(id) || (is_noisy && self.placed.contains_key(id));
+        heavy.skip(1).filter(|(id, _)| !is_held(id)).collect()
     }
 }
 

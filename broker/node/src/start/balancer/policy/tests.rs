@@ -254,6 +254,20 @@ fn moved_partition_rests_before_it_moves_again() {
 }
 
 #[test]
+fn partition_that_a_plan_has_left_moves_only_for_lack_of_memory() {
+    let mut node = Node::new(2, 1, &[cpu(0.3); 4]);
+    node.run(3);
+    assert_eq!(node.counts(), [2, 2]);
+    for (resource, expected) in [(Resource::Cpu, [2, 2]), (Resource::MessageIds, [1, 3])] {
+        for (owner, load) in &mut node.partitions {
+            *load = of(resource, if *owner == 0 { 0.45 } else { 0.0 });
+        }
+        node.run(10);
+        assert_eq!(node.counts(), expected, "{resource:?}");
+    }
+}
+
+#[test]
 fn refused_move_is_retried_after_a_pause() {
     let mut node = Node::new(2, 1, &[cpu(0.5); 2]);
     node.refuses_moves = true;
