@@ -353,8 +353,10 @@ fn truncated_or_missing_file_is_reported_or_rebuilt() {
         for path in snapshots.files(snapshot) {
             snapshots.verify_corrupted(snapshot, "removal", &path, |path| fs::remove_file(path).unwrap());
             let length = fs::metadata(snapshots.dirs[snapshot].1.join(&path)).unwrap().len();
+            // The newest commit log file would look intact if it were cut exactly between two commits.
+            let length = length / 2 + u64::from(path.to_string_lossy().contains("ring-"));
             snapshots.verify_corrupted(snapshot, "truncation", &path, |path| {
-                fs::OpenOptions::new().write(true).open(path).unwrap().set_len(length / 2).unwrap();
+                fs::OpenOptions::new().write(true).open(path).unwrap().set_len(length).unwrap();
             });
         }
     }

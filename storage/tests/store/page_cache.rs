@@ -63,6 +63,18 @@ fn first_read_of_recent_batches_is_a_file_range_unless_segment_writes_are_direct
 }
 
 #[test]
+fn extending_a_padded_block_keeps_the_earlier_writes_trusted() {
+    let simulation = Simulation::new(Options::new(1));
+    run_on(&simulation, simulation.machine(u64::MAX, None), || async {
+        let (store, _) = open(options(Path::new("/data")), &[]).await;
+        let log = fill(&store, 1).await;
+        append(&store, &log, &batch(b"next")).await;
+        store.checkpoint().await.unwrap();
+        assert!(is_file_range(&read_ten(&log, 0).await));
+    });
+}
+
+#[test]
 fn busy_shard_writes_directly_except_for_a_lagging_reader() {
     let simulation = Simulation::new(Options::new(1));
     run_on(&simulation, simulation.machine(u64::MAX, None), || async {
