@@ -64,7 +64,7 @@ impl BlankFile {
     pub(crate) async fn create(data_dir: &Path) -> Result<Self, StorageError> {
         let path = data_dir.join(format!("{NAME_PREFIX}{:016x}", reactor::random_u64()));
         let created = async {
-            let file = write_synced(&path, vec![0; HANDOVER_PREALLOCATED_BYTES].into()).await?;
+            let file = write_synced(&path, vec![0; HANDOVER_PREALLOCATED_BYTES].into(), new_file()).await?;
             sync_parent(&path).await.map(|()| file)
         };
         match created.await {
@@ -166,11 +166,11 @@ pub(crate) async fn make_durable(data_dir: &Path) -> Result<(), StorageError> {
             continue;
         }
         let temp = temp_path(&path);
-        match write_synced(&temp, bytes.clone()).await {
+        match write_synced(&temp, bytes.clone(), new_file()).await {
             Ok(_) => fs::rename(&temp, &path).await.map_err(StorageError::io("rename", &temp))?,
             Err(error) if error.is_no_space() => {
                 let _ = fs::remove_file(&temp).await;
-                write_synced(&path, bytes).await?;
+                write_synced(&path, bytes, OpenOptions::new()).await?;
             }
             Err(error) => return Err(error),
         }
@@ -229,10 +229,15 @@ async fn write(file: &File, path: &Path, bytes: Bytes) -> Result<(), StorageErro
     Ok(())
 }
 
-/// Writes and syncs a file, which is created if necessary and is not truncated.
-async fn write_synced(path: &Path, bytes: Bytes) -> Result<File, StorageError> {
-    let options = OpenOptions::new().write(true).create(true);
-    let file = File::open(path, &options).await.map_err(StorageError::io("open", path))?;
+/// Returns the options for a new file. One that an earlier attempt has left is truncated, because ext4 can discard
+/// writes to blocks whose first sync has failed.
+fn new_file() -> OpenOptions {
+    OpenOptions::new().create(true).truncate(true)
+}
+
+/// Writes and syncs a file.
+async fn write_synced(path: &Path, bytes: Bytes, options: OpenOptions) -> Result<File, StorageError> {
+    let file = File::open(path, &options.write(true)).await.map_err(StorageError::io("open", path))?;
     write(&file, path, bytes).await?;
     file.sync_all().await.map_err(StorageError::io("sync", path))?;
     Ok(file)

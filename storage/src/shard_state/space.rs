@@ -553,7 +553,13 @@ pub(crate) async fn create_replacement_slot(
         return Ok(None);
     }
     let replacement = temp_path(slot);
-    let _ = reactor::fs::remove_file(&replacement).await;
+    // A file that an earlier attempt has left may have blocks whose sync has failed.
+    if reactor::fs::remove_file(&replacement)
+        .await
+        .is_err_and(|error| error.kind() != std::io::ErrorKind::NotFound)
+    {
+        return Ok(None);
+    }
     // The allocation is synced together with the checkpoint that is written to the file.
     if let Err(error) = open_and_allocate(&replacement, bytes).await {
         tracing::info!(%error, path = %slot.display(), "failed to recreate a checkpoint file; reusing the old one");

@@ -38,8 +38,8 @@ use coverage::{COVERAGE_EVENTS, Coverage};
 use run::run;
 
 /// Seeds that found bugs in the past, each with a description of the bug.
-const REGRESSION_SEEDS: [u64; 24] = [
-    2,                   // A multi-piece append completed during writeback and was carried forward as a block.
+const REGRESSION_SEEDS: [u64; 25] = [
+    2,                     // A multi-piece append completed during writeback and was carried forward as a block.
     62,  // A checkpoint between staging and committing DeleteRecords lost the acknowledged log start.
     59,  // A truncation started inside a batch, below the log start.
     90,  // Salvaged bytes were left behind when a partition moved to another shard.
@@ -63,6 +63,7 @@ const REGRESSION_SEEDS: [u64; 24] = [
     109_120_965_719_346, // Records used the space that checkpoints needed, so they could not be deleted.
     111_244_360_354_243, // Like the previous seed, on one of two shards.
     123_116_706_584_601, // A spill truncated a segment that a reference to the next segment covered.
+    1_347_926_890_365_659, // A handover file was copied into a temporary file whose sync had failed.
 ];
 
 /// The number of new seeds per test run, unless `SIM_SEEDS` is set.
