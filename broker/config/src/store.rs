@@ -48,11 +48,10 @@ settings! {
         /// The directory for the commit logs, for placing them on a separate device. Defaults to the data
         /// directory.
         "commit.log.dir" => commit_log_dir: Option<String> = None, check: Check::NotEmpty;
-        /// When batches are written straight to their segment file, instead of to the commit log first. This halves
-        /// their disk writes and is equally durable, but takes additional syncs. If not set, the broker does so while
-        /// the disk's bandwidth is the limit. With a size, it also does whenever that many bytes of large batches are
-        /// waiting for one partition; a batch is large from 1/16 of this size. 0 disables the bypass, and is the
-        /// default if commit.log.dir is set. The bypass requires O_DIRECT.
+        /// Which batches bypass the commit log, and are written only to their segment file. That halves their disk
+        /// writes and is equally durable, but takes additional syncs. Not set: those that arrive while the disk's
+        /// bandwidth is the limit, or none with commit.log.dir. A size: also the batches of at least 1/16 of it,
+        /// whenever that many bytes of them wait for one partition. 0: none. The bypass requires O_DIRECT.
         "commit.bypass.min.bytes" => commit_bypass_min_bytes: Option<u64> = None, check: Check::AtLeast(0);
         /// How commit log writes are synced. auto: measure both methods at startup and use the faster.
         /// fdatasync: a write followed by fdatasync. dsync: a single synchronous write.
@@ -94,7 +93,8 @@ settings! {
         "shard.partitions.max" => shard_partitions_max: Option<u64> = None, check: Check::AtLeast(1);
         /// Whether the commit log, compaction, the scrubber and reads of old records use O_DIRECT. If not set, they
         /// do if the file systems of all directories support it. With true, the broker does not start otherwise.
-        /// Both values are equally durable.
+        /// Both values are equally durable. false excludes storage.segment.writes=direct and a size for
+        /// commit.bypass.min.bytes.
         "storage.o_direct" => o_direct: Option<bool> = None;
         /// How records are written to segment files. buffered: through the page cache, from which consumers that
         /// lag are served without a copy. direct: with O_DIRECT, which saves a copy of every byte, but consumers

@@ -17,8 +17,7 @@ reactor::metrics! {
             "bytes written to segments"
             "";
         writeback_direct_bytes: Counter => Storage ByShard "corelane_writeback_direct_bytes_total"
-            "the part of those bytes that was written past the page cache, because the shard was busy and no consumer \
-             lagged"
+            "the part of those bytes that was written past the page cache, as `storage.segment.writes` decides"
             "";
         writeback_copied_bytes: Counter => Storage ByShard "corelane_writeback_copied_bytes_total"
             "bytes copied in order to be written to segments: small batches, and the unaligned ends \
@@ -127,9 +126,9 @@ reactor::metrics! {
             "";
         is_bandwidth_limited: bool = store.commit.rate().is_bandwidth_limited()
             => CommitLog ByShard "corelane_disk_bandwidth_limited"
-            "1 while the disk's bandwidth limits producers, so that small batches bypass the commit log too; also \
-             during a short trial of that"
-            "mostly 1: the disk is more than half used, and produce latency includes a second sync";
+            "1 on every shard of a disk while its bandwidth limits producers, so that batches bypass the commit log; \
+             also during a trial of a few seconds, which slow commits can start under any load"
+            "mostly 1: producers need more than half of the disk's bandwidth, and wait for a second sync";
         ring_bytes: u64 = store.commit.with_ring(Ring::total) => CommitLog ByShard "corelane_commit_log_size_bytes"
             "total size of the commit log's files"
             "";

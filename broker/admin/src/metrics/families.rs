@@ -344,7 +344,8 @@ pub(super) const FAMILIES: &[Family] = &[
              (direct I/O, or a read with pages that were neither resident nor read ahead) or `remote` (tiered \
              storage)",
             alert_hint: "the proportion of `disk` grows: consumers lag by more than the \
-             [page cache](../operate/tuning.md#the-tail-cache-and-the-page-cache) holds",
+             [page cache](../operate/tuning.md#the-tail-cache-and-the-page-cache) holds, or read records \
+             that a busy shard wrote past it",
         },
         read: Reader::Integer(|scrape| by_source(scrape, |counters| counters.fetch_bytes)),
     },
