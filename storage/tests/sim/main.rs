@@ -71,7 +71,9 @@ const FRESH_SEEDS: u64 = 3;
 /// The number of new seeds from which every common event must have been covered.
 const SEEDS_FOR_COVERAGE: u64 = 20;
 /// Coverage counters for rare events. They must be non-zero only in runs of at least `SEEDS_FOR_RARE` seeds.
-const RARE_EVENTS: [&str; 16] = [
+const RARE_EVENTS: [&str; 18] = [
+    "blocks bypassed for bandwidth",
+    "startups on a full disk",
     "failed moves",
     "replays with references and writeback",
     "compaction passes",
