@@ -249,7 +249,7 @@ fn moved_partition_rests_before_it_moves_again() {
     node.partitions.push((1, cpu(0.6)));
     node.run(800);
     let [(first, _), (second, _)] = node.attempts[..] else { panic!("{:?}", node.attempts) };
-    assert!(second - first >= MOVED_REST, "{:?}", node.attempts);
+    assert!(second >= first + MOVED_REST, "{:?}", node.attempts);
     assert_eq!(node.counts(), [1; 3]);
 }
 
@@ -273,7 +273,7 @@ fn refused_move_is_retried_after_a_pause() {
     node.refuses_moves = true;
     node.run(400);
     assert!(node.attempts.len() > 5);
-    assert!(node.attempts.windows(2).all(|pair| pair[1].0 - pair[0].0 >= FAILED_MOVE_REST));
+    assert!(node.attempts.windows(2).all(|pair| pair[1].0 >= pair[0].0 + FAILED_MOVE_REST));
     node.refuses_moves = false;
     node.run(80);
     assert_eq!(node.counts(), [1, 1]);
