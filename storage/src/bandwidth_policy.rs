@@ -19,7 +19,7 @@ use crate::limits::{
     BANDWIDTH_GAIN_MIN, BANDWIDTH_TRIAL_SAMPLES_MAX,
 };
 
-/// What the shards of a disk have observed in some interval.
+/// The activity that the shards of a disk have observed in some interval.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct DiskUse {
     /// The bytes written to any file.

@@ -38,7 +38,7 @@ struct BandwidthSampler {
     sample_start: Instant,
 }
 
-/// What the appends of a shard are waiting for when a commit becomes durable.
+/// The reason why the appends of a shard are waiting when a commit becomes durable.
 #[derive(Clone, Copy)]
 pub(crate) enum DiskWait {
     /// Only for commits. `sync_time` is the lowest recent `latency`.

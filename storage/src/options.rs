@@ -26,7 +26,7 @@ pub enum DirectIo {
 /// How appended batches are written to segment files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SegmentWrites {
-    /// Directly if the shard writes much and nobody reads the log behind the tail cache, and otherwise through the
+    /// Directly if the shard is busy and no consumer reads the log behind the tail cache, and otherwise through the
     /// page cache.
     Auto,
     /// Through the page cache, from which recent batches are then read.

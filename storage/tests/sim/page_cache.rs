@@ -29,7 +29,7 @@ const PAGE: usize = 4096;
 /// A description of the violated guarantee, if any.
 type Verdict = Result<(), String>;
 
-/// What happens to the page cache behind the store's back. The store cannot notice an eviction that is followed by a
+/// A change of the page cache that the store does not make. The store cannot notice an eviction that is followed by a
 /// foreign read, so a run has only one of the two.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum CacheChange {
