@@ -9,7 +9,7 @@
 //! 3. It ends when the throughput falls below the capacity, because the commit log would then do as well.
 //! 4. It also ends after a while, longer each time, so that the capacity is measured again.
 //!
-//! The throughput counts the bytes that were written and those that the bypass saved. Acknowledged bytes would mislead,
+//! The throughput counts written bytes plus the bytes that the bypass saved. Acknowledged bytes would mislead,
 //! because writeback can be deferred for longer than a trial lasts.
 
 use std::time::Duration;

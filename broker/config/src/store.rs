@@ -49,7 +49,7 @@ settings! {
         /// directory.
         "commit.log.dir" => commit_log_dir: Option<String> = None, check: Check::NotEmpty;
         /// Which batches bypass the commit log, and are written only to their segment file. That halves their disk
-        /// writes and is equally durable, but takes additional syncs. Not set: those that arrive while the disk's
+        /// writes and is equally durable, but takes additional syncs. Not set: all batches while the disk's
         /// bandwidth is the limit, or none with commit.log.dir. A size: also the batches of at least 1/16 of it,
         /// whenever that many bytes of them wait for one partition. 0: none. The bypass requires O_DIRECT.
         "commit.bypass.min.bytes" => commit_bypass_min_bytes: Option<u64> = None, check: Check::AtLeast(0);

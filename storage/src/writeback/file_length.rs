@@ -55,7 +55,7 @@ pub(crate) async fn discard_unwritten(
 /// Gives the file of a rolled segment of `bytes` its final length.
 ///
 /// If the log was truncated there, responses that are still being sent may contain the removed batches. The file then
-/// keeps those that share a folio with its end.
+/// keeps them up to the end of its last folio.
 pub(super) async fn finalize(
     file: &File,
     path: &Path,

@@ -9,7 +9,7 @@
 //! - A target counts with its highest recent load, and the source with its lowest.
 //! - Targets are first assumed to be as throttled as the source, because a throttled thread looks idle below its limit.
 //! - The heaviest partition stays, because it would only saturate another shard. So do the lightest ones.
-//! - All partitions that a plan has placed rest for a while, also those that it has left on the source. Later samples
+//! - All partitions that a plan has placed rest for a while, even if they stay on the source. Later samples
 //!   would only differ by their noise. All loads are sampled again after a move.
 //! - Nothing moves because a shard is idle, so topics are never packed again.
 
