@@ -33,6 +33,8 @@ clusterSecret: ""
 alternateClusterSecret: ""
 # Name of an existing ServiceAccount for the brokers, for example one that has access to a bucket.
 serviceAccountName: ""
+# The group through which the pods access their volumes and Secrets. Set it to "" on OpenShift, which assigns one.
+fsGroup: 9092
 
 # Who may connect. See docs/operate/kubernetes-access.md.
 #   secured    every client logs in, and has only its grants; Kafka clients use SCRAM

@@ -31,7 +31,7 @@ spec:
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       nodeSelector: {{ toJson .Values.nodeSelector }}
       tolerations: {{ toJson .Values.tolerations }}
-      securityContext: {fsGroup: 9092, seccompProfile: {type: RuntimeDefault}}
+      securityContext: {{ include "corelane.podSecurityContext" . }}
       containers:
         {{- range $proxy := $proxies }}
         {{- $servers := list }}

@@ -111,7 +111,7 @@ spec:
           labelSelector:
             matchLabels: {{ include "corelane.labels" . }}
       {{- end }}
-      securityContext: {fsGroup: 9092, fsGroupChangePolicy: OnRootMismatch, seccompProfile: {type: RuntimeDefault}}
+      securityContext: {{ include "corelane.podSecurityContext" . }}
       {{- if $installsProfile }}
       initContainers:
         - name: seccomp
