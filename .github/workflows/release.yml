@@ -72,5 +72,7 @@ jobs:
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}
         run: |
+          # GitHub renames assets with special characters, after which the checksums would not find them.
+          if printf '%s\n' corelane* | grep '[^A-Za-z0-9._-]'; then exit 1; fi
           sha256sum corelane* >SHA256SUMS
           gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See CHANGELOG.md." corelane* SHA256SUMS
