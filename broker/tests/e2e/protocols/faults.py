@@ -20,12 +20,12 @@ import random
 import subprocess
 import time
 
+from testkit.adapters import LISTENERS
 from testkit.environment import log
 from testkit.network import Network
 from testkit.ports import free_port
 from testkit.relay import in_background
 
-from adapters import LISTENERS
 from scenario import Scenario, table
 
 FAULTS = ("kill", "pause", "isolate", "restart", "cut a link of")

@@ -14,12 +14,12 @@ import itertools
 import os
 import time
 
+from testkit.adapters import Amqp091, CleanSubscriberQos0, Mqtt, MqttQos0, UnconfirmedAmqp091, declare_queue
 from testkit.disks import leave_free, mounted_disk
 from testkit.offline_subscribers import JmsSubscription, MqttSession, StompSubscription
 from testkit.polling import eventually
 from testkit.relay import in_background
 
-from adapters import Amqp091, CleanSubscriberQos0, Mqtt, MqttQos0, UnconfirmedAmqp091, declare_queue
 from resources import MIB
 from scenario import Scenario
 

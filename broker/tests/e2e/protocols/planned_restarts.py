@@ -10,9 +10,7 @@ times, delayed records, rules to and from Kafka, MQTT at each QoS, and a shared 
 import itertools
 import time
 
-from testkit.relay import in_background
-
-from adapters import (
+from testkit.adapters import (
     DELAY_MS,
     Amqp091,
     Amqp10,
@@ -29,6 +27,8 @@ from adapters import (
     declare_delayed_exchange,
     declare_queue,
 )
+from testkit.relay import in_background
+
 from scenario import Scenario
 
 # A flow has this many sources, partitions or sessions, so that the restarting nodes lead some of them.

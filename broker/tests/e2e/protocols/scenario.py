@@ -4,12 +4,12 @@ import contextlib
 import random
 import time
 
+from testkit.adapters import LISTENERS, Amqp091, Amqp10, Kafka, Mqtt, RocketMq, Stomp, declare_queue, share_topic
 from testkit.cases import Broker
 from testkit.environment import log
 from testkit.polling import TimedOut, eventually
 from testkit.servers import start_all
 
-from adapters import LISTENERS, Amqp091, Amqp10, Kafka, Mqtt, RocketMq, Stomp, declare_queue, share_topic
 from resources import MIB, Resources
 from workload import Workload
 

@@ -7,12 +7,11 @@ import unittest.mock
 
 import pika
 
+from testkit.adapters import LISTENERS, Amqp091, Amqp10, Kafka, declare_queue, share_topic
 from testkit.amqp10_types import Message, message
 from testkit.cases import BrokerTest, slow
 from testkit.environment import ROOT
 from testkit.remoting import as_bytes
-
-from adapters import LISTENERS, Amqp091, Amqp10, Kafka, declare_queue, share_topic
 
 BODIES = (bytes(range(256)), "grüße, 世界")
 

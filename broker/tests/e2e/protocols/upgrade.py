@@ -14,13 +14,13 @@ import subprocess
 import time
 from pathlib import Path
 
+from testkit.adapters import Http
 from testkit.cluster import Node
 from testkit.environment import BINARY, ROOT, unique
 from testkit.ports import free_port
 from testkit.relay import in_background
 from testkit.servers import START_SECONDS, Server
 
-from adapters import Http
 from scenario import Scenario
 
 # How often `run` calls `settle`. The steps share the minutes of the run equally.

@@ -18,11 +18,11 @@ import pika
 import requests
 from paho.mqtt.packettypes import PacketTypes
 
-from testkit import amqp10, raw_mqtt, raw_stomp, remoting
-from testkit.amqp10_types import Encoded, Timestamp
-from testkit.certificates import authority
-from testkit.environment import TIMEOUT, unique
-from testkit.remoting import as_bytes
+from . import amqp10, raw_mqtt, raw_stomp, remoting
+from .amqp10_types import Encoded, Timestamp
+from .certificates import authority
+from .environment import TIMEOUT, unique
+from .remoting import as_bytes
 
 LISTENERS = ("AMQP", "MANAGEMENT", "MQTT", "STOMP", "ROCKETMQ")
 PREFETCH = 50
