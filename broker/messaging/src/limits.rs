@@ -200,6 +200,9 @@ pub(crate) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How long a gateway stays in the roster of a queue after its last subscription.
 pub(crate) const ROSTER_LINGER: Duration = Duration::from_secs(10);
+/// How long a shard that is shutting down waits for the forwards of the others, each of whose three waits is limited
+/// by [`HANDOVER_TIMEOUT`].
+pub(crate) const STOP_FORWARDS_TIMEOUT: Duration = HANDOVER_TIMEOUT.saturating_mul(4);
 /// How long a node that is shutting down waits for hosts to remove it from their rosters.
 pub(crate) const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a gateway collects settlements before it asks their host whether they are committed.
@@ -329,8 +332,12 @@ pub(crate) const STREAM_OPEN_POLL_INTERVAL: Duration = Duration::from_millis(20)
 
 /// The period over which message rates are measured, as in RabbitMQ.
 pub const RATE_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
-/// How long a listing waits for the report of a shard, before it continues without it.
+/// How long a listing waits for the report of a shard, before its node counts as missing.
 pub const REPORT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
+/// How long the claim of a container ID waits for a node that is not fenced. It is below the time limit of a handshake.
+pub(crate) const CLAIM_TIMEOUT: Duration = Duration::from_secs(6);
+/// The pause before a claim asks such a node again.
+pub(crate) const CLAIM_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The number of queues that one report loads at a time.
 pub const REPORT_LOADS_MAX: usize = 64;
 

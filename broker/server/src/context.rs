@@ -31,11 +31,13 @@ use reactor::{Priority, SchedulingContext, YieldBudget};
 use crate::append;
 use crate::append::call::ProduceCall;
 use crate::append::reserved_headers::IgnoredDelays;
+use crate::barrier::ShutdownBarrier;
 use crate::client_keys::ClientKeyHasher;
 use crate::hooks::Hooks;
 use crate::limits;
 use crate::monitor::Monitor;
 use crate::namespaces::StorageUsage;
+use crate::net::admission::AcceptRateLimiter;
 use crate::net::bulk::BulkLimiter;
 use crate::net::connections::Connections;
 use crate::net::unread::UnreadResponses;
@@ -78,10 +80,14 @@ pub struct Context {
     pub namespace_storage: StorageUsage,
     /// The shutdown signal. Once it is set, requests no longer wait for timeouts.
     pub stopping: ShutdownSignal,
+    /// Keeps the shards in step during a shutdown.
+    pub shutdown_barrier: ShutdownBarrier,
     /// The static configuration, as read at startup.
     pub config: Arc<BrokerConfig>,
     /// The node-wide connection counters that live on this shard.
     pub connection_counts: ConnectionCounts,
+    /// The node's limit on new connections per second, if there is one. Only one shard's instance is used.
+    pub accept_rate: Option<AcceptRateLimiter>,
     /// The open connections of this shard, for all protocols.
     pub connections: Rc<Connections>,
     /// Limits large socket writes per event loop iteration.
@@ -106,26 +112,10 @@ pub struct Context {
 #[derive(Default)]
 pub struct ShutdownSignal {
     started: Cell<bool>,
-    /// The number of other shards that have finished serving their clients.
-    drained_shards: Cell<u32>,
     wake: Notify,
 }
 
 impl ShutdownSignal {
-    /// Records that another shard has finished serving its clients and no longer needs this shard's
-    /// partitions.
-    pub fn shard_drained(&self) {
-        self.drained_shards.set(self.drained_shards.get() + 1);
-        self.wake.notify_all();
-    }
-
-    /// Waits until `count` other shards have finished serving their clients.
-    pub async fn wait_for_drained(&self, count: u32) {
-        while self.drained_shards.get() < count {
-            self.wake.notified().await;
-        }
-    }
-
     /// Starts the shutdown and wakes all waiters.
     pub fn begin(&self) {
         self.started.set(true);

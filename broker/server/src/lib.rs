@@ -13,6 +13,7 @@
 
 pub mod append;
 pub mod auth;
+pub mod barrier;
 pub mod client_keys;
 pub mod context;
 pub mod discards;
@@ -32,6 +33,7 @@ pub mod replication_admin;
 pub mod route;
 pub mod rpc;
 pub mod shard_admin;
+pub mod survey;
 pub mod throttle;
 pub mod transactions;
 pub mod yielding;

@@ -132,7 +132,7 @@ pub const EVICTION_THRESHOLD_DIVISOR: u64 = 8;
 pub const EVICTION_SHARD_FACTOR: usize = 4;
 /// The maximum number of connections that one eviction closes. Each eviction scans all connections.
 pub const EVICTION_BATCH_MAX: usize = 128;
-/// The minimum interval at which a shard asks other shards to evict connections, when it has none to evict
+/// The minimum interval at which a node asks all shards to evict connections, for a shard that has none to evict
 /// itself.
 pub const REMOTE_EVICTION_INTERVAL: Duration = Duration::from_millis(100);
 /// Shutdown stops waiting for a client that has read nothing for this long. A lost packet would have been
@@ -199,3 +199,6 @@ pub(crate) const RECENT_MOVES_MAX: usize = 64;
 
 /// How long a check waits for the kernel to report that a client has closed its connection.
 pub const HANGUP_PROBE_TIME: Duration = Duration::from_millis(10);
+/// The most that the shards of a node may respond to one call from another node, which is half of the largest frame.
+/// Further shards count as not responding.
+pub const FAN_OUT_BYTES_MAX: usize = 512 << 20;

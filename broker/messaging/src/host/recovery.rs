@@ -13,9 +13,10 @@ use std::ops::Range;
 use std::pin::pin;
 
 use broker_config::ids::{NodeId, ShardId};
+use broker_server::barrier::ShutdownStep;
 use broker_server::join::join_all;
 use broker_server::rpc::{self, Message as _};
-use futures_util::future::{Either, select};
+use futures_util::future::{Either, join, select};
 use tracing::info;
 
 use super::Request;
@@ -24,28 +25,30 @@ use super::roster::{Gateway, Roster};
 use crate::Messaging;
 use crate::consume::protocol::{Event, Recall, Recalled, Settled};
 use crate::consume::retry::Backoff;
-use crate::limits::{LEAVE_TIMEOUT, RECALL_TIMEOUT};
+use crate::limits::{LEAVE_TIMEOUT, RECALL_TIMEOUT, STOP_FORWARDS_TIMEOUT};
 use crate::store::{HolderId, Recoverable, Store, StoreError};
 
 /// Removes this node from the rosters of all queues, so that their next hosts neither wait for it nor mark messages as
 /// redelivered. Every shard calls this during a shutdown, after the node's connections have closed.
 pub async fn leave(messaging: &Messaging) {
-    let (context, topology) = (&messaging.context, messaging.topology());
-    if !topology.has_queues() {
-        return;
+    let (context, has_queues) = (&messaging.context, messaging.topology().has_queues());
+    let (barrier, local) = (&context.shutdown_barrier, context.address());
+    if has_queues {
+        super::moves::stop_forwards(messaging).await;
     }
-    let local = context.address();
     // The targets and the share coordinators of all shards keep running until every shard has finished its forwards.
-    let stop_forwards = |shard| {
-        messaging.on_shard(ShardId(shard), |other| async move { super::moves::stop_forwards(&other).await })
+    barrier.pass(ShutdownStep::StopForwards, STOP_FORWARDS_TIMEOUT, async {}).await;
+    let leave_other_nodes = async {
+        if has_queues && local.shard == ShardId(0) {
+            let targets = rpc::live_shards(context).into_iter().filter(|target| target.node != local.node);
+            let requests = targets.map(|target| (target, Request::Leave(local.node)));
+            rpc::gather(context, requests.collect(), LEAVE_TIMEOUT).await;
+        }
     };
-    join_all((0..context.mesh.shards()).map(stop_forwards)).await;
     // Each shard waits for all hosts of this node, because it may be their share coordinator.
-    let targets = rpc::live_shards(context)
-        .into_iter()
-        .filter(|target| target.node == local.node || local.shard == ShardId(0));
-    let requests = targets.map(|target| (target, Request::Leave(local.node)));
-    rpc::gather(context, requests.collect(), LEAVE_TIMEOUT).await;
+    let leave_this_node =
+        barrier.pass(ShutdownStep::LeaveRosters, LEAVE_TIMEOUT, serve_leave(messaging, local.node));
+    join(leave_this_node, leave_other_nodes).await;
 }
 
 /// Serves [`leave`] for the hosts of this shard.
@@ -116,7 +119,12 @@ pub(super) async fn recover(messaging: &Messaging, host: &Host, store: &dyn Stor
 async fn recall(messaging: &Messaging, host: &Host, Gateway { address, process }: Gateway) -> Recalled {
     let (context, shard) = (&messaging.context, &messaging.context.shard);
     let recall = Recall { part: host.part, term: host.term, instance: host.instance, process };
-    let is_live = || rpc::live_shards(context).contains(&address);
+    let is_live = || {
+        if address.node == context.address().node {
+            return address.shard.0 < context.mesh.shards();
+        }
+        shard.image().node(address.node).is_some_and(|node| !node.is_fenced && address.shard.0 < node.shards)
+    };
     let attempts = async {
         let mut backoff = Backoff::default();
         while is_live() {

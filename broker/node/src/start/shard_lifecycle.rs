@@ -36,11 +36,12 @@ use broker_metrics::discards::Reason;
 use broker_mqtt::MqttProtocol;
 use broker_mqtt_sessions::Mqtt;
 use broker_replication::{HandoverHook, ReplicaManager};
-use broker_rocketmq::{Endpoint, RocketMq};
+use broker_rocketmq::{ClientDirectory, Endpoint, RocketMq};
 use broker_security::auth::crypto_pool::CryptoPool;
 use broker_security::auth::listener_security::ListenerSecurity;
 use broker_server::append::call::ProduceCall;
 use broker_server::append::reserved_headers::IgnoredDelays;
+use broker_server::barrier::{ShutdownBarrier, ShutdownStep};
 use broker_server::client_keys::ClientKeyHasher;
 use broker_server::context::{self, Context, MeshCall, ShutdownSignal};
 use broker_server::hooks::Hooks;
@@ -57,7 +58,7 @@ use broker_shard::shard::Shard;
 use broker_stomp::StompProtocol;
 use futures_util::future::{OptionFuture, join};
 use reactor::injected_bugs::{InjectedBug, is_injected};
-use reactor::{Instant, Priority, TcpListener};
+use reactor::{Priority, TcpListener};
 use storage::{
     Catalog, Disk, RecoveryReport, RetentionOutcome, SharedDirListing, StorageError, Store, StoreOptions,
     SyncProbe,
@@ -88,6 +89,7 @@ pub(super) struct ShardSetup {
     pub(super) brokers: Vec<Brokers>,
     /// The address to advertise on each RocketMQ listener, by the index of the listener.
     pub(super) endpoints: BTreeMap<usize, Endpoint>,
+    pub(super) rocketmq_clients: ClientDirectory,
     pub(super) security: Vec<Arc<ListenerSecurity>>,
     pub(super) dir_listing: SharedDirListing,
     /// Recovery takes this, because dropping it lets the other shards continue.
@@ -98,6 +100,8 @@ pub(super) struct ShardSetup {
     pub(super) definitions: Cell<Option<StartupDefinitions>>,
     pub(super) console: Option<ConsoleClient>,
     pub(super) client_key_hasher: ClientKeyHasher,
+    /// Recovery takes this, because the other shards would wait for a clone that stayed here.
+    pub(super) shutdown_barrier: Cell<Option<ShutdownBarrier>>,
     pub(super) recovered: Sender<(ShardId, Result<ShardRecovery, StartError>)>,
     pub(super) listen: Receiver<()>,
     pub(super) listening: Sender<Result<(), StartError>>,
@@ -137,7 +141,7 @@ pub(super) async fn run(setup: ShardSetup) {
     reactor::spawn(Priority::Latency, "image", applying).detach();
     let messaging = Messaging::start(&features);
     let mqtt = Mqtt::start(&messaging);
-    let rocketmq = RocketMq::start(&features);
+    let rocketmq = RocketMq::start(&features, setup.rocketmq_clients.clone());
     if let Some(replica_manager) = &context.replica_manager {
         replica_manager.on_handover(handover_hook(&messaging));
     }
@@ -228,31 +232,29 @@ async fn accept_clients(
     listeners: &Listeners,
 ) -> Option<OnceCell<Rc<Gateway>>> {
     let context = &messaging.context;
-    let rate = context.config.network.max_connection_creation_rate;
-    let rate_limiter = Rc::new(AcceptRateLimiter::for_shard(rate, context.mesh.shards()));
     let management = Management::new(messaging, setup.console.clone());
     let kafka =
         Rc::new(KafkaProtocol::new(&messaging.features, setup.brokers.clone(), management.kafka_handler()));
     let started_gateway = OnceCell::new();
     let gateway = || started_gateway.get_or_init(|| Gateway::start(messaging));
     let accept = |(id, listener): &(ListenerId, Rc<TcpListener>)| {
-        let (id, listener, rate_limiter) = (*id, listener.clone(), rate_limiter.clone());
+        let (id, listener) = (*id, listener.clone());
         match context.config.listeners[id.0].protocol.service() {
-            Service::Kafka => kafka.spawn_acceptor(context.clone(), id, listener, rate_limiter),
+            Service::Kafka => kafka.spawn_acceptor(context.clone(), id, listener),
             Service::Amqp => {
-                gateway().spawn_acceptor(id, listener, rate_limiter, AmqpProtocol::new(gateway()));
+                gateway().spawn_acceptor(id, listener, AmqpProtocol::new(gateway()));
             }
             Service::Mqtt => {
-                gateway().spawn_acceptor(id, listener, rate_limiter, MqttProtocol::new(gateway(), mqtt));
+                gateway().spawn_acceptor(id, listener, MqttProtocol::new(gateway(), mqtt));
             }
             Service::Stomp => {
-                gateway().spawn_acceptor(id, listener, rate_limiter, StompProtocol::new(gateway()));
+                gateway().spawn_acceptor(id, listener, StompProtocol::new(gateway()));
             }
             Service::RocketMq => {
                 let endpoint = setup.endpoints[&id.0].clone();
-                rocketmq.spawn_acceptor(id, listener, rate_limiter, endpoint, Rc::clone(&messaging.unread));
+                rocketmq.spawn_acceptor(id, listener, endpoint, Rc::clone(&messaging.unread));
             }
-            Service::Management => management.spawn_acceptor(id, listener, rate_limiter),
+            Service::Management => management.spawn_acceptor(id, listener),
         }
     };
     let kafka_count = listeners.partition_point(|(id, _)| id.0 < context.config.kafka_listeners().len());
@@ -287,7 +289,7 @@ fn spawn_background_tasks(features: &Rc<Features>, disk: &Arc<Disk>) {
     reactor::spawn(Priority::Background, "offset-reservations", reserving).detach();
     reactor::spawn(Priority::Background, "scrub-reports", record_scrub_findings(context.clone())).detach();
     reactor::spawn(Priority::Latency, "revocation", revocation::run(context.clone())).detach();
-    let auditing = audit::flush_periodically(reactor::sleep, reactor::yield_if_needed);
+    let auditing = audit::flush_periodically(reactor::tick, reactor::yield_if_needed);
     reactor::spawn(Priority::Background, "audit", auditing).detach();
 }
 
@@ -404,6 +406,7 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Features>, ShardRecovery), St
         control: setup.control.clone(),
         config: Arc::clone(config),
         connection_counts: ConnectionCounts::default(),
+        accept_rate: AcceptRateLimiter::for_rate(config.network.max_connection_creation_rate),
         connections: Rc::default(),
         bulk_sends: Rc::default(),
         bulk_receives: Rc::default(),
@@ -412,6 +415,7 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Features>, ShardRecovery), St
         listener_security: setup.security.clone(),
         crypto_pool: CryptoPool::for_shard(setup.index),
         stopping: ShutdownSignal::default(),
+        shutdown_barrier: setup.shutdown_barrier.take().ok_or(StartError::ShardExited)?,
         monitor: Monitor::default(),
     });
     let features = Features::new(&context, queue_bytes);
@@ -430,13 +434,13 @@ async fn run_retention(features: Rc<Features>) {
         return;
     }
     let interval = Duration::from_millis(context.config.log.retention_check_interval_ms.max(1) as u64);
-    let mut last_check = reactor::now();
+    let mut check_at = reactor::next_tick(interval);
     loop {
-        reactor::sleep(interval.min(limits::RETENTION_INTERVAL_DISK_FULL)).await;
-        if last_check.elapsed() < interval && !context.shard.store.stats().no_space {
+        reactor::tick(interval.min(limits::RETENTION_INTERVAL_DISK_FULL)).await;
+        if reactor::now() < check_at && !context.shard.store.stats().no_space {
             continue;
         }
-        last_check = reactor::now();
+        check_at = reactor::next_tick(interval);
         let mut next = 0;
         // A partition that takes over the slot of a deleted one may be skipped until the next round.
         while let Some(partition) = context.shard.partition_at(next) {
@@ -490,22 +494,6 @@ async fn record_scrub_findings(context: Rc<Context>) {
     }
 }
 
-/// Waits until no other shard needs this shard's partitions to finish its requests. Each shard notifies all
-/// others and stays alive until all have notified it, so no notification is lost. Returns `false` on a timeout.
-async fn wait_for_other_shards(context: &Rc<Context>, deadline: Instant) -> bool {
-    let others = (0..context.mesh.shards()).map(ShardId).filter(|shard| *shard != context.shard.index);
-    let all_done = async {
-        let mut notified = 0;
-        for other in others {
-            let notify = |other: Rc<Context>| async move { other.stopping.shard_drained() };
-            notified += u32::from(context.on_shard_uncounted(other, notify).await.is_ok());
-        }
-        context.stopping.wait_for_drained(notified).await;
-    };
-    // A shard that has failed may never notify.
-    reactor::timeout(deadline.since(reactor::now()), all_done).await.is_ok()
-}
-
 /// Stops accepting connections, finishes in-flight requests, and then completes writeback and a checkpoint.
 async fn shut_down(features: &Features, mqtt: &Mqtt, listeners: &Listeners, disk: &Disk) {
     let context = &features.context;
@@ -526,7 +514,11 @@ async fn shut_down(features: &Features, mqtt: &Mqtt, listeners: &Listeners, disk
     }
     connections.close_all();
     context.replica_manager.iter().for_each(|replicas| replicas.release_routing_lease());
-    if wait_for_other_shards(context, deadline).await
+    // The other shards may need this one's partitions to finish their requests.
+    if context
+        .shutdown_barrier
+        .pass(ShutdownStep::FinishRequests, deadline.since(reactor::now()), async {})
+        .await
         && let Some(replicas) = context.replica_manager.as_ref().filter(|_| context.shard.index.0 == 0)
     {
         replicas.cluster().request(ClusterRequest::Leave);

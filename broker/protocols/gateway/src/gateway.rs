@@ -5,13 +5,11 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::rc::{Rc, Weak};
 
-use broker_config::ids::ShardId;
 use broker_config::listener::ListenerId;
 use broker_ledger::{Budget, Pool};
 use broker_messaging::auth::Client;
 use broker_messaging::{Messaging, temporary};
-use broker_server::context::Context;
-use broker_server::net::admission::AcceptRateLimiter;
+use broker_server::barrier::ShutdownStep;
 use broker_server::net::listener;
 use broker_server::net::protocol::Protocol;
 use broker_server::peer::Peer;
@@ -85,16 +83,10 @@ impl Gateway {
     }
 
     /// Starts the task that accepts connections on a listener.
-    pub fn spawn_acceptor(
-        &self,
-        id: ListenerId,
-        socket: Rc<TcpListener>,
-        rate_limiter: Rc<Option<AcceptRateLimiter>>,
-        protocol: Rc<impl Protocol>,
-    ) {
+    pub fn spawn_acceptor(&self, id: ListenerId, socket: Rc<TcpListener>, protocol: Rc<impl Protocol>) {
         self.listeners.borrow_mut().push(Rc::clone(&socket));
         let context = Rc::clone(&self.messaging.context);
-        let accepting = listener::accept(context, id, socket, rate_limiter, protocol);
+        let accepting = listener::accept(context, id, socket, protocol);
         reactor::spawn(Priority::Latency, "accept", accepting).detach();
     }
 
@@ -145,18 +137,13 @@ impl Gateway {
             listener.close();
         }
         self.close_where(|_| Err(ForcedClose::Shutdown)).await;
-        let context = &self.messaging.context;
-        let has_connections = |context: Rc<Context>| async move {
-            context.services.get::<Messaging>().is_some_and(|messaging| messaging.stats.has_connections())
-        };
-        let all_closed = async {
-            for shard in (0..context.mesh.shards()).map(ShardId) {
-                while context.on_shard_uncounted(shard, has_connections).await.unwrap_or(false) {
-                    reactor::sleep(limits::POLL_INTERVAL).await;
-                }
+        let closed = async {
+            while self.messaging.stats.has_connections() {
+                reactor::sleep(limits::POLL_INTERVAL).await;
             }
         };
-        let _ = reactor::timeout(limits::SHUTDOWN_TIMEOUT, all_closed).await;
+        let barrier = &self.messaging.context.shutdown_barrier;
+        barrier.pass(ShutdownStep::CloseGateway, limits::SHUTDOWN_TIMEOUT, closed).await;
     }
 
     /// Closes the connections whose user, virtual host or permissions are removed. The others are not woken.

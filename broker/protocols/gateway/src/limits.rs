@@ -49,7 +49,7 @@ pub fn transaction_bytes_max(content_pool: &Pool) -> usize {
 
 /// The number of frames, or other small steps, between two checks of whether a task must yield.
 pub const STEPS_PER_YIELD: u32 = 64;
-/// How often a waiting task checks for free memory, or for the end of other shards' connections.
+/// How often a waiting task checks for free memory, or for the end of its shard's connections.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How often a blocked connection checks whether it may publish again.
 pub const BLOCKED_POLL_INTERVAL: Duration = Duration::from_millis(200);

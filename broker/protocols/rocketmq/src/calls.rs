@@ -312,6 +312,10 @@ pub(crate) struct FindProducers(pub(crate) Vec<Half>);
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub(crate) struct Check(pub(crate) Vec<Half>);
 
+/// Asks any shard of a node which of its shards may have one of these reply addresses or producer groups.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct Locate(pub(crate) Vec<String>);
+
 /// Asks a gateway whether it has a connection with this client ID.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub(crate) struct FindRequester(pub(crate) String);

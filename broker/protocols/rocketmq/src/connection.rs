@@ -6,13 +6,11 @@
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 
-use broker_config::ids::ShardId;
 use broker_config::listener::ListenerId;
 use broker_metrics::CloseReason;
+use broker_server::barrier::ShutdownStep;
 use broker_server::client_keys::scheduling_group_for;
-use broker_server::context::Context;
 use broker_server::limits::{AUTH_TIMEOUT, SHUTDOWN_POLL_INTERVAL};
-use broker_server::net::admission::AcceptRateLimiter;
 use broker_server::net::connection::Connection;
 use broker_server::net::frame_reader::{Frame, FrameError, FrameHead, FrameReader};
 use broker_server::net::protocol::Protocol;
@@ -49,7 +47,6 @@ impl RocketMq {
         self: &Rc<Self>,
         id: ListenerId,
         socket: Rc<TcpListener>,
-        rate_limiter: Rc<Option<AcceptRateLimiter>>,
         endpoint: Endpoint,
         unread: Rc<UnreadResponses>,
     ) {
@@ -61,7 +58,7 @@ impl RocketMq {
         let endpoint = Rc::new(endpoint);
         self.redirects.add_endpoint(&endpoint);
         let acceptor = Rc::new(Acceptor { shard: Rc::clone(self), endpoint, unread });
-        let accepting = listener::accept(Rc::clone(&self.context), id, socket, rate_limiter, acceptor);
+        let accepting = listener::accept(Rc::clone(&self.context), id, socket, acceptor);
         reactor::spawn(Priority::Latency, "accept", accepting).detach();
     }
 
@@ -75,17 +72,12 @@ impl RocketMq {
             listener.close();
         }
         self.close_all().await;
-        let has_clients = |context: Rc<Context>| async move {
-            context.services.get::<Self>().is_some_and(|shard| !shard.clients.borrow().is_empty())
-        };
-        let all_closed = async {
-            for shard in (0..self.context.mesh.shards()).map(ShardId) {
-                while self.context.on_shard_uncounted(shard, has_clients).await.unwrap_or(false) {
-                    reactor::sleep(SHUTDOWN_POLL_INTERVAL).await;
-                }
+        let closed = async {
+            while !self.clients.borrow().is_empty() {
+                reactor::sleep(SHUTDOWN_POLL_INTERVAL).await;
             }
         };
-        let _ = reactor::timeout(SHUTDOWN_TIMEOUT, all_closed).await;
+        self.context.shutdown_barrier.pass(ShutdownStep::CloseRocketMq, SHUTDOWN_TIMEOUT, closed).await;
     }
 
     /// Clients keep a name server for as long as its connection stays open, whatever errors it returns.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use broker_config::ids::ShardId;
 use broker_server::context::Context;
+use broker_server::join::join_all;
 use reactor::{Instant, Priority};
 use tracing::info;
 
@@ -29,9 +30,11 @@ impl RocketMq {
             && !self.drain_timeout().is_zero();
         if may_drain && self.context.shard.index == DECIDING_SHARD {
             reactor::spawn(Priority::Latency, "rocketmq-drain", Rc::clone(self).drain()).detach();
+            // Only this shard may give up on the decision, because all must pass the barriers in the same order.
+            self.wait_for(Stage::Draining, DRAIN_DECISION_TIMEOUT).await;
+            self.enter(Stage::Draining);
         }
-        if !may_drain || self.wait_for(Stage::Draining, DRAIN_DECISION_TIMEOUT).await == Some(Stage::Closing)
-        {
+        if !may_drain || self.wait_for(Stage::Draining, SHUTDOWN_TIMEOUT).await == Some(Stage::Unneeded) {
             self.close().await;
         }
     }
@@ -39,7 +42,7 @@ impl RocketMq {
     /// Waits until the clients have moved, and closes the connections, unless [`Self::start_shutdown`] has done so.
     pub async fn finish_shutdown(&self) {
         if !self.listeners.borrow().is_empty() {
-            self.wait_for(Stage::Closing, self.drain_timeout() + SHUTDOWN_TIMEOUT).await;
+            self.wait_for(Stage::Drained, self.drain_timeout() + SHUTDOWN_TIMEOUT).await;
             self.close().await;
         }
     }
@@ -66,7 +69,7 @@ impl RocketMq {
         if reactor::timeout(self.drain_timeout(), self.wait_for_clients()).await.is_err() {
             info!("some RocketMQ clients may not have moved to another node; closing their connections");
         }
-        self.enter(Stage::Closing);
+        self.enter(if self.stage.get() == Stage::Serving { Stage::Unneeded } else { Stage::Drained });
     }
 
     /// Returns once no client relies on this node, or the remaining ones have no other node to move to.
@@ -102,16 +105,14 @@ impl RocketMq {
             }
             Some(listeners)
         };
-        let mut listeners = BTreeSet::new();
-        for shard in (0..self.context.mesh.shards()).map(ShardId) {
-            let found = self.context.on_shard_uncounted(shard, of_shard).await;
-            listeners.extend(found.ok().flatten().unwrap_or_default());
-        }
-        listeners
+        let ask = |shard| self.context.on_shard_uncounted(ShardId(shard), of_shard);
+        let found = join_all((0..self.context.mesh.shards()).map(ask)).await;
+        found.into_iter().filter_map(|listeners| listeners.ok()?).flatten().collect()
     }
 
+    /// Advances to `stage`, unless the node has passed it.
     fn enter(&self, stage: Stage) {
-        self.stage.set(stage);
+        self.stage.update(|current| current.max(stage));
         self.stage_changed.notify_all();
     }
 }

@@ -17,6 +17,7 @@ mod calls;
 mod checks;
 mod client;
 mod connection;
+mod directory;
 mod dispatch;
 mod draft;
 mod drain;
@@ -45,6 +46,7 @@ mod topics;
 mod transactions;
 mod wake;
 
+pub use directory::ClientDirectory;
 pub use endpoint::Endpoint;
 pub use metrics::RocketMqSnapshot;
 pub use service::RocketMq;

@@ -1,11 +1,13 @@
 //! Passes replies to the clients that wait for them.
 //!
 //! A request is an ordinary message that names its sender's client ID. The reply is not stored. Its gateway offers it
-//! to all gateways, which push it to their connections with that ID. A client ignores a reply that it does not expect.
+//! to those that the [`directory`] lists, which push it to their connections with that ID. A client ignores a reply that
+//! it does not expect.
 
 use std::rc::Rc;
 use std::time::Duration;
 
+use broker_config::ids::ShardAddress;
 use broker_ledger::{Budget, Charge, Owner};
 use broker_metadata::client_quotas::Quota;
 use broker_metadata::view::Operation;
@@ -17,7 +19,6 @@ use wire_rocketmq::limits::{BODY_BYTES_MAX, PROPERTIES_BYTES_MAX};
 use wire_rocketmq::property::REPLY_TO_CLIENT;
 use wire_rocketmq::{Fields, SendHeader, request_code};
 
-use crate::access;
 use crate::calls::{FindRequester, PushToRequester};
 use crate::client::Client;
 use crate::draft::{self, illegal};
@@ -26,6 +27,7 @@ use crate::limits::{
     REPLY_CALL_TIMEOUT, REPLY_OUTPUT_TIMEOUT, REQUEST_OVERHEAD_BYTES, SMALL_REPLY_BYTES_MAX,
 };
 use crate::request::{Failure, Outcome, Request, Response};
+use crate::{access, directory};
 
 /// A valid reply on its responder's gateway.
 struct Reply {
@@ -114,7 +116,7 @@ async fn prepare(Request { client, command, permit }: Request) -> Outcome<Reply>
     Ok(Reply { push, response, memory })
 }
 
-/// Offers a reply to each gateway independently, so that a node that does not respond delays no other.
+/// Offers a reply to each node independently, so that a node that does not respond delays no other.
 async fn distribute(context: &Rc<Context>, reply: &PushToRequester) -> Outcome<()> {
     let offer = async |to| {
         if size_of_reply(reply) > SMALL_REPLY_BYTES_MAX {
@@ -125,9 +127,13 @@ async fn distribute(context: &Rc<Context>, reply: &PushToRequester) -> Outcome<(
         }
         rpc::call(context, to, reply.clone()).await
     };
-    let offers =
-        rpc::live_shards(context).into_iter().map(|to| reactor::timeout(REPLY_CALL_TIMEOUT, offer(to)));
-    let outcomes: Vec<_> = join_all(offers).await.into_iter().filter_map(|result| result.ok()?).collect();
+    let offer_to_node = async |ShardAddress { node, .. }| {
+        let locate = directory::locate(context, node, vec![reply.client_id.clone()]);
+        let gateways = reactor::timeout(REPLY_CALL_TIMEOUT, locate).await.unwrap_or_default();
+        join_all(gateways.into_iter().map(|to| reactor::timeout(REPLY_CALL_TIMEOUT, offer(to)))).await
+    };
+    let results = join_all(rpc::live_nodes(context).into_iter().map(offer_to_node)).await;
+    let outcomes: Vec<_> = results.into_iter().flatten().filter_map(|result| result.ok()?).collect();
     if outcomes.contains(&Ok(true)) {
         return Ok(());
     }

@@ -22,6 +22,7 @@ use crate::admin::Admin;
 use crate::calls::{self, Calls, Found, Member, Position, Pulled, Queue};
 use crate::checks::{self, Checks};
 use crate::client::Client;
+use crate::directory::{ClientDirectory, Directory};
 use crate::groups::{GroupTable, Groups};
 use crate::limits::SERVED_CALLS_MAX;
 use crate::metrics::{Metrics, RocketMqSnapshot};
@@ -67,16 +68,19 @@ pub(crate) enum Stage {
     Serving,
     /// The node waits for its clients to move to other nodes.
     Draining,
-    Closing,
+    /// The wait has ended.
+    Drained,
+    /// No client has to move, so the node has skipped the wait.
+    Unneeded,
 }
 
 impl RocketMq {
     /// Creates the front end of a shard. It serves calls from other shards until it is dropped.
-    pub fn start(features: &Rc<Features>) -> Rc<Self> {
+    pub fn start(features: &Rc<Features>, clients: ClientDirectory) -> Rc<Self> {
         let context = &features.context;
         let (data_calls, group_calls) = (Calls::new(context), Calls::new(context));
         let metrics = Rc::<Metrics>::default();
-        let groups = Groups::new(&group_calls);
+        let groups = Groups::new(&group_calls, Directory::new(clients, context.shard.index));
         let reads = Reads::new(context);
         let redirects = Redirects::new(context);
         let front_end = Rc::new(Self {
@@ -179,6 +183,7 @@ serve_calls! { |shard, call|
     Cancel -> () = shard.pop_leader.cancel(call).await;
 
     Redirect -> Option<calls::BrokerAddress> = Ok(shard.redirects.serve(call));
+    Locate -> Vec<u32> = Ok(shard.groups.directory.find(&call.0));
 }
 
 /// Serves calls from this node, or with `IS_FOR_PEERS`, a limited number of calls from other nodes.

@@ -15,8 +15,8 @@ use reactor::{BlockingThread, Priority};
 
 use crate::limits::{CRYPTO_JOBS_PER_SHARD, CRYPTO_QUEUE_MAX, SHARDS_PER_CRYPTO_THREAD};
 
-/// The threads for client authentication. Each starts on first use.
-static CLIENT_THREADS: [BlockingThread; 16] = [const { BlockingThread::new("auth", CRYPTO_QUEUE_MAX) }; 16];
+/// The threads for client authentication. Each starts on first use. They suffice for 512 shards.
+static CLIENT_THREADS: [BlockingThread; 128] = [const { BlockingThread::new("auth", CRYPTO_QUEUE_MAX) }; 128];
 static INTER_NODE_THREAD: BlockingThread = BlockingThread::new("peer-auth", CRYPTO_QUEUE_MAX);
 
 /// A reactor's handle to its crypto thread.
@@ -53,5 +53,19 @@ impl CryptoPool {
         reactor::spawn_with_context(reactor::scheduling_context(), Priority::Latency, "crypto-job", call)
             .detach();
         outcome.await.map_err(io::Error::other)?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn threads_grow_with_the_shards_of_a_large_node() {
+        let thread_of = |shard| std::ptr::from_ref(CryptoPool::for_shard(ShardId(shard)).thread);
+        let threads: BTreeSet<_> = (0..384).map(thread_of).collect();
+        assert_eq!(threads.len(), 384 / SHARDS_PER_CRYPTO_THREAD);
     }
 }

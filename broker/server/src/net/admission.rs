@@ -5,7 +5,7 @@
 //! in the kernel's backlog. A connection that exceeds the limit for its address is closed. So is one that
 //! exceeds the total while another connection from its address has yet to authenticate.
 //!
-//! The rate is divided evenly among the shards. The two count limits are exact; see [`ConnectionCounts`].
+//! All three limits are exact for the node, because each is counted on one shard; see [`ConnectionCounts`].
 
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use broker_shard::budgets::connection_counts::{ConnectionCounts, ConnectionPriority};
 use reactor::resource::TokenBucket;
+use reactor::sync::Semaphore;
 use reactor::{Instant, Priority};
 
 use crate::context::Context;
@@ -110,14 +111,36 @@ fn record_wait(context: &Context, time: Duration) {
     context.shard.metrics.accept_throttle_us.add(time.as_micros() as u64);
 }
 
-/// Limits one shard's accept rate, with a burst of one second.
-pub struct AcceptRateLimiter(TokenBucket);
+/// Applies `max.connection.creation.rate` to a new connection, and returns how long it must still wait.
+///
+/// Unless `may_block`, this returns at once, and with `None` if the wait would be too long.
+pub(super) async fn throttle(context: &Rc<Context>, may_block: bool) -> Option<Duration> {
+    if context.accept_rate.is_none() {
+        return Some(Duration::ZERO);
+    }
+    let take = move |owner: Rc<Context>| async move {
+        let limiter = owner.accept_rate.as_ref()?;
+        if may_block { Some(limiter.acquire().await) } else { limiter.reserve(reactor::now()) }
+    };
+    let wait = context.on_shard(ConnectionCounts::TOTAL_SHARD, take).await.ok()??;
+    if may_block {
+        record_wait(context, wait);
+        return Some(Duration::ZERO);
+    }
+    Some(wait)
+}
+
+/// Limits a node's accept rate, with a burst of one second.
+pub struct AcceptRateLimiter {
+    bucket: TokenBucket,
+    /// Held by the one accept loop that waits for the next token. The others queue here without waking up.
+    turn: Semaphore,
+}
 
 impl AcceptRateLimiter {
-    /// Creates the limiter for one of `shards` shards, given the node-wide `rate`. Returns `None` if the rate
-    /// is unlimited.
-    pub fn for_shard(rate: i32, shards: u32) -> Option<AcceptRateLimiter> {
-        (rate != UNLIMITED).then(|| Self::new(f64::from(rate.max(0)) / f64::from(shards), reactor::now()))
+    /// Creates the limiter for `rate` connections per second. Returns `None` if the rate is unlimited.
+    pub fn for_rate(rate: i32) -> Option<AcceptRateLimiter> {
+        (rate != UNLIMITED).then(|| Self::new(f64::from(rate.max(0)), reactor::now()))
     }
 
     fn new(per_second: f64, now: Instant) -> AcceptRateLimiter {
@@ -125,25 +148,27 @@ impl AcceptRateLimiter {
         let bucket = TokenBucket::new(per_second, burst);
         // Start with one token, because all clients reconnect at once after a restart.
         bucket.charge(burst - 1.0, now);
-        AcceptRateLimiter(bucket)
+        AcceptRateLimiter { bucket, turn: Semaphore::new(1) }
     }
 
-    /// Waits until another connection may be accepted. With a rate of 0, this never returns.
-    pub(super) async fn acquire(&self, context: &Context) {
+    /// Waits until another connection may be accepted, and returns how long that took. With a rate of 0, this never
+    /// returns.
+    async fn acquire(&self) -> Duration {
         let started = reactor::now();
-        while !self.0.try_take(1.0, reactor::now()) {
-            let wait = self.0.time_until(1.0, reactor::now());
+        let _turn = self.turn.acquire(1).await;
+        while !self.bucket.try_take(1.0, reactor::now()) {
+            let wait = self.bucket.time_until(1.0, reactor::now());
             reactor::sleep(wait.clamp(Duration::from_millis(1), Duration::from_secs(1))).await;
         }
-        record_wait(context, started.elapsed());
+        started.elapsed()
     }
 
     /// Reserves a future token and returns how long to wait for it, or `None` if the wait would be too long.
     /// Without reservations, rejected clients that reconnect immediately would take every token.
-    pub(super) fn reserve(&self, now: Instant) -> Option<Duration> {
-        let wait = self.0.time_until(1.0, now);
+    fn reserve(&self, now: Instant) -> Option<Duration> {
+        let wait = self.bucket.time_until(1.0, now);
         (wait <= INTER_NODE_ACCEPT_DELAY_MAX).then(|| {
-            self.0.charge(1.0, now);
+            self.bucket.charge(1.0, now);
             wait
         })
     }
@@ -158,7 +183,7 @@ mod tests {
         let start = reactor::now();
         let limiter = AcceptRateLimiter::new(10.0, start);
         let taken_at = |seconds: u64| {
-            (0..100).filter(|_| limiter.0.try_take(1.0, start + Duration::from_secs(seconds))).count()
+            (0..100).filter(|_| limiter.bucket.try_take(1.0, start + Duration::from_secs(seconds))).count()
         };
         assert_eq!([0, 1, 5].map(taken_at), [1, 10, 10]);
     }

@@ -20,6 +20,7 @@ use crate::limits;
 use crate::peer::{ClientLiveness, Peer, UsedTopics};
 use crate::read::positions::FetchPositions;
 use crate::read::subscriptions::KeptSubscriptions;
+use crate::survey::Survey;
 
 /// The resource that a new connection is short of.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -207,6 +208,8 @@ pub struct Connections {
     peak_count: Cell<usize>,
     /// The last memory trim after a mass disconnect, if it is to be repeated.
     last_trim: Cell<Option<MemoryTrim>>,
+    /// The number of connections that the node's last round of evictions under `max.connections` has closed.
+    pub(super) freed_slots: Survey<usize>,
     stopping: Cell<bool>,
 }
 

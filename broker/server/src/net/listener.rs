@@ -17,10 +17,11 @@ use crate::client_keys::scheduling_group_for;
 use crate::context::Context;
 use crate::join::join_all;
 use crate::limits;
-use crate::net::admission::{self, AcceptRateLimiter, ConnectionPermit};
+use crate::net::admission::{self, ConnectionPermit};
 use crate::net::connection;
 use crate::net::connections::{Activity, Shortage};
 use crate::net::protocol::Protocol;
+use crate::survey::SURVEY_SHARD;
 
 /// Reserves an address until the shards bind it, and resolves port 0 to an actual port. The shards bind with
 /// `SO_REUSEPORT`, so without a reservation a second broker would silently take half of the first one's
@@ -150,19 +151,29 @@ async fn free_descriptor(context: &Rc<Context>) -> bool {
         return true;
     }
     // The descriptors may be held by connections to another shard's port (`listen=direct`).
-    if !connections.may_request_remote_eviction() {
-        return false;
-    }
-    let freed = evict_on_other_shards(context, Shortage::Descriptor).await;
+    let freed = evict_on_node(context, Shortage::Descriptor).await;
     connections.add_freed_descriptors(freed);
     freed > 0
 }
 
-/// Asks the other shards to evict connections, and returns how many they closed.
-async fn evict_on_other_shards(context: &Rc<Context>, shortage: Shortage) -> usize {
-    let others = (0..context.mesh.shards()).map(ShardId).filter(|shard| *shard != context.shard.index);
-    let calls = others.map(|shard| context.on_shard_uncounted(shard, move |other| evict(other, shortage)));
-    join_all(calls).await.into_iter().map(|freed| freed.unwrap_or(0)).sum()
+/// Has all shards evict connections, and returns how many they closed. A shortage affects all shards at once, so the
+/// node starts at most one such round per [`limits::REMOTE_EVICTION_INTERVAL`].
+async fn evict_on_node(context: &Rc<Context>, shortage: Shortage) -> usize {
+    let ask = move |first: Rc<Context>| async move {
+        let round = async {
+            let call = |shard| first.on_shard(ShardId(shard), move |other| evict(other, shortage));
+            join_all((0..first.mesh.shards()).map(call)).await.into_iter().flatten().sum()
+        };
+        match shortage {
+            // Only one shard may count on the descriptors that a round has freed.
+            Shortage::Descriptor if first.connections.may_request_remote_eviction() => round.await,
+            Shortage::Descriptor => 0,
+            Shortage::ConnectionSlot => {
+                first.connections.freed_slots.answer(limits::REMOTE_EVICTION_INTERVAL, round).await
+            }
+        }
+    };
+    context.on_shard(SURVEY_SHARD, ask).await.unwrap_or(0)
 }
 
 /// Applies the accept rate and `max.connections` to a new connection. Returns its permit and how long it must
@@ -171,18 +182,12 @@ async fn admit(
     context: &Rc<Context>,
     peer: SocketAddr,
     listener: ListenerId,
-    rate_limiter: Option<&AcceptRateLimiter>,
 ) -> Option<(ConnectionPermit, Duration)> {
     let connections = &context.connections;
     // Never block the accept loop of the inter-node listener, because another node may be next in the
     // backlog.
     let is_inter_node = context.config.is_inter_node(listener);
-    let mut wait = Duration::ZERO;
-    match rate_limiter {
-        Some(rate_limiter) if is_inter_node => wait = rate_limiter.reserve(reactor::now())?,
-        Some(rate_limiter) => rate_limiter.acquire(context).await,
-        None => {}
-    }
+    let wait = admission::throttle(context, !is_inter_node).await?;
     let may_wait = async || {
         let on_closed = |activity: &Activity| report_eviction(context, activity);
         // Otherwise one address could fill the backlog with unauthenticated connections, each of which would
@@ -192,7 +197,7 @@ async fn admit(
         }
         // The limit is node-wide, so unauthenticated connections on other shards may hold all the slots.
         connections.evict_unauthenticated(Shortage::ConnectionSlot, on_closed).await > 0
-            || evict_on_other_shards(context, Shortage::ConnectionSlot).await > 0
+            || evict_on_node(context, Shortage::ConnectionSlot).await > 0
             || !is_inter_node
     };
     let priority =
@@ -216,7 +221,6 @@ pub async fn accept<P: Protocol>(
     context: Rc<Context>,
     id: ListenerId,
     listener: Rc<TcpListener>,
-    rate_limiter: Rc<Option<AcceptRateLimiter>>,
     protocol: Rc<P>,
 ) {
     let connections = &context.connections;
@@ -246,8 +250,7 @@ pub async fn accept<P: Protocol>(
                 connections.consume_freed_descriptor();
                 let metrics = &context.shard.metrics;
                 metrics.connections_accepted.add(1);
-                let Some((permit, wait)) = admit(&context, peer, id, rate_limiter.as_ref().as_ref()).await
-                else {
+                let Some((permit, wait)) = admit(&context, peer, id).await else {
                     if context.shard.log_limiter.allows() {
                         info!(%peer, "max.connections or max.connection.creation.rate reached; closing the connection unless it is from a node");
                     }

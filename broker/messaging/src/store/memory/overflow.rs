@@ -9,9 +9,12 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BinaryHeap};
 use std::io;
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 
+use broker_config::ids::ShardAddress;
 use broker_ledger::{Budget, Pool};
 use broker_server::context::Context;
+use broker_server::survey::{SURVEY_SHARD, Survey};
 use broker_server::{rpc, yielding};
 
 use super::MemoryStore;
@@ -26,6 +29,9 @@ use crate::limits::{
 use crate::shared_body::SharedBodies;
 use crate::{Messaging, temporary};
 
+/// The size of the overflow files in bytes, for each shard of the cluster and each of its virtual hosts.
+type ClusterOverflow = Arc<Vec<(ShardAddress, String, u64)>>;
+
 /// The state that the temporary queues of one shard share.
 pub(crate) struct TemporaryStores {
     pub(super) bodies: SharedBodies,
@@ -34,6 +40,7 @@ pub(crate) struct TemporaryStores {
     pub(super) stores: RefCell<BTreeMap<u64, Weak<MemoryStore>>>,
     /// The latest [`Self::overflow_by_vhost`] of the other shards in the cluster, if a quota applies.
     elsewhere: RefCell<Vec<(String, u64)>>,
+    survey: Survey<ClusterOverflow>,
     is_freeing_memory: Cell<bool>,
     is_maintaining_files: Cell<bool>,
 }
@@ -45,6 +52,7 @@ impl TemporaryStores {
             files: Rc::new(ShardFiles::new(context)),
             stores: RefCell::default(),
             elsewhere: RefCell::default(),
+            survey: Survey::default(),
             is_freeing_memory: Cell::new(false),
             is_maintaining_files: Cell::new(false),
         }
@@ -245,13 +253,30 @@ async fn measure_other_shards(messaging: &Messaging) -> Vec<(String, u64)> {
     if files.bytes_by_vhost.borrow().keys().all(|vhost| quota_space(messaging, vhost).is_none()) {
         return Vec::new();
     }
-    let others = rpc::live_shards(context).into_iter().filter(|to| *to != context.address());
-    let requests = others.map(|to| (to, temporary::Request::Overflow)).collect();
+    let ask = |first: Rc<Messaging>| async move {
+        first.temporary_stores.survey.answer(OVERFLOW_CHECK_INTERVAL / 2, measure_cluster(&first)).await
+    };
+    let sizes = messaging.on_shard(SURVEY_SHARD, ask).await.unwrap_or_default();
+    let mut totals = BTreeMap::<&str, u64>::new();
+    for (_, vhost, bytes) in sizes.iter().filter(|(shard, ..)| *shard != context.address()) {
+        *totals.entry(vhost).or_default() += bytes;
+    }
+    totals.into_iter().map(|(vhost, bytes)| (vhost.to_owned(), bytes)).collect()
+}
+
+/// A shard that does not respond keeps its last sizes until its node is fenced, so that its silence frees no quota.
+async fn measure_cluster(messaging: &Messaging) -> ClusterOverflow {
+    let (context, previous) =
+        (&messaging.context, messaging.temporary_stores.survey.latest().unwrap_or_default());
+    let requests =
+        rpc::live_shards(context).into_iter().map(|to| (to, temporary::Request::Overflow)).collect();
     let mut sizes = Vec::new();
-    for (_, response) in rpc::gather(context, requests, OVERFLOW_CHECK_INTERVAL).await {
+    for (shard, response) in rpc::gather(context, requests, OVERFLOW_CHECK_INTERVAL).await {
         if let Some(temporary::Response::Overflow(more)) = response {
-            sizes.extend(more);
+            sizes.extend(more.into_iter().map(|(vhost, bytes)| (shard, vhost, bytes)));
+        } else {
+            sizes.extend(previous.iter().filter(|(from, ..)| *from == shard).cloned());
         }
     }
-    sizes
+    Arc::new(sizes)
 }

@@ -5,7 +5,6 @@ use std::rc::Rc;
 
 use broker_config::listener::ListenerId;
 use broker_features::Features;
-use broker_server::net::admission::AcceptRateLimiter;
 use broker_server::net::listener;
 use reactor::{Priority, TcpListener};
 
@@ -47,14 +46,8 @@ impl KafkaProtocol {
     /// Starts a task that accepts and serves Kafka connections until `socket` is closed.
     // Spawning the task here compiles the handlers in this crate and not in the caller's.
     #[inline(never)]
-    pub fn spawn_acceptor(
-        self: &Rc<Self>,
-        context: Rc<Context>,
-        id: ListenerId,
-        socket: Rc<TcpListener>,
-        rate_limiter: Rc<Option<AcceptRateLimiter>>,
-    ) {
-        let accepting = listener::accept(context, id, socket, rate_limiter, self.clone());
+    pub fn spawn_acceptor(self: &Rc<Self>, context: Rc<Context>, id: ListenerId, socket: Rc<TcpListener>) {
+        let accepting = listener::accept(context, id, socket, self.clone());
         reactor::spawn(Priority::Latency, "accept", accepting).detach();
     }
 

@@ -16,7 +16,6 @@ use base64::engine::general_purpose::STANDARD;
 use broker_config::listener::ListenerId;
 use broker_config::web::WebHeaders;
 use broker_messaging::auth::{self, GUEST, Role, User};
-use broker_server::net::admission::AcceptRateLimiter;
 use broker_server::net::connection::Connection;
 use broker_server::net::frame_reader::{FrameError, FrameHead};
 use broker_server::net::listener;
@@ -53,14 +52,8 @@ impl Management {
     /// Starts the task that accepts HTTP connections on a listener.
     // Spawning the task here compiles the handlers in this crate and not in the caller's.
     #[inline(never)]
-    pub fn spawn_acceptor(
-        self: &Rc<Self>,
-        id: ListenerId,
-        socket: Rc<TcpListener>,
-        rate_limiter: Rc<Option<AcceptRateLimiter>>,
-    ) {
-        let accepting =
-            listener::accept(Rc::clone(&self.messaging.context), id, socket, rate_limiter, Rc::clone(self));
+    pub fn spawn_acceptor(self: &Rc<Self>, id: ListenerId, socket: Rc<TcpListener>) {
+        let accepting = listener::accept(Rc::clone(&self.messaging.context), id, socket, Rc::clone(self));
         reactor::spawn(Priority::Latency, "accept", accepting).detach();
     }
 }

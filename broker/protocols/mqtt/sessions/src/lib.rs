@@ -149,7 +149,7 @@ impl Mqtt {
 
     /// Returns the counts of a virtual host on this node. They can be a second old.
     pub async fn node_traffic(&self, vhost: &Str) -> Traffic {
-        let total = self.traffic.node_total(&self.messaging.context, vhost, |context, vhost| {
+        let total = traffic::node_total(&self.messaging.context, vhost.clone(), |context, vhost| {
             let messaging = context.services.get::<Messaging>()?;
             Some(Self::of(&messaging)?.traffic.of(vhost))
         });

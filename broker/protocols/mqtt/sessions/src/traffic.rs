@@ -1,13 +1,14 @@
 //! Counts connections and messages for each virtual host, so that `$SYS` tells a tenant nothing about the others.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use broker_config::ids::ShardId;
 use broker_messaging::Messaging;
 use broker_server::context::Context;
-use reactor::Instant;
+use broker_server::join::join_all;
+use broker_server::survey::{SURVEY_SHARD, Survey};
 use reactor::metrics::{Counter, Gauge};
 use wire::kafka::Str;
 
@@ -22,8 +23,8 @@ pub struct TrafficCounters {
     pub received: Counter,
     /// The PUBLISH packets to clients.
     pub sent: Counter,
-    /// The latest sums over all shards, and when they were read.
-    node_total: Cell<Option<(Traffic, Instant)>>,
+    /// The latest sums over all shards.
+    node_total: Survey<Traffic>,
 }
 
 /// The values of [`TrafficCounters`].
@@ -51,31 +52,36 @@ impl TrafficByVhost {
     pub(crate) fn prune(&self, messaging: &Messaging) {
         self.0.borrow_mut().retain(|vhost, _| messaging.topology().vhost(vhost).is_some());
     }
+}
 
-    /// Returns the sums over all shards. `find` returns the counters on the shard that calls it.
-    pub(crate) async fn node_total(
-        &self,
-        context: &Rc<Context>,
-        vhost: &Str,
-        find: fn(&Context, &Str) -> Option<Rc<TrafficCounters>>,
-    ) -> Traffic {
-        let local = self.of(vhost);
-        if let Some((total, _)) = local.node_total.get().filter(|(_, at)| at.elapsed() < TRAFFIC_CACHE_TIME) {
-            return total;
-        }
-        let mut total = Traffic::default();
-        for shard in (0..context.mesh.shards()).map(ShardId) {
-            let vhost = vhost.clone();
-            let add = move |context: Rc<Context>| async move {
-                find(&context, &vhost).map(|counters| Traffic {
-                    connections: total.connections + counters.connections.get(),
-                    received: total.received + counters.received.get(),
-                    sent: total.sent + counters.sent.get(),
-                })
-            };
-            total = context.on_shard_uncounted(shard, add).await.ok().flatten().unwrap_or(total);
-        }
-        local.node_total.set(Some((total, reactor::now())));
-        total
+/// Returns the counters of a virtual host on the shard that calls it.
+type FindCounters = fn(&Context, &Str) -> Option<Rc<TrafficCounters>>;
+
+/// Returns the sums over all shards.
+pub(crate) async fn node_total(context: &Rc<Context>, vhost: Str, find: FindCounters) -> Traffic {
+    let ask = move |first: Rc<Context>| async move {
+        let counters = find(&first, &vhost)?;
+        Some(counters.node_total.answer(TRAFFIC_CACHE_TIME, sum(&first, &vhost, find)).await)
+    };
+    context.on_shard_uncounted(SURVEY_SHARD, ask).await.ok().flatten().unwrap_or_default()
+}
+
+async fn sum(context: &Rc<Context>, vhost: &Str, find: FindCounters) -> Traffic {
+    let read = |shard| {
+        let vhost = vhost.clone();
+        context.on_shard_uncounted(ShardId(shard), move |other| async move {
+            find(&other, &vhost).map(|counters| Traffic {
+                connections: counters.connections.get(),
+                received: counters.received.get(),
+                sent: counters.sent.get(),
+            })
+        })
+    };
+    let mut total = Traffic::default();
+    for traffic in join_all((0..context.mesh.shards()).map(read)).await.into_iter().flatten().flatten() {
+        total.connections += traffic.connections;
+        total.received += traffic.received;
+        total.sent += traffic.sent;
     }
+    total
 }

@@ -1,6 +1,6 @@
 //! Follows the partitions of `__half_checks` that a shard leads, and passes their check-backs to gateways.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::rc::Rc;
 use std::str::FromStr;
@@ -24,6 +24,7 @@ use wire::kafka::reserved_headers::{CHECK_ATTEMPT, CHECK_OFFSET, CHECK_PARTITION
 use wire_rocketmq::ENVELOPE_HEADER;
 
 use crate::calls::{Check, FindProducers, Half, Queue};
+use crate::directory;
 use crate::limits::{
     CHECK_CALL_TIMEOUT, CHECK_REPLAY_MS, CHECK_RETRY_DELAY, CHECKS_PER_CALL, STEPS_PER_YIELD,
 };
@@ -124,7 +125,13 @@ fn header<T: FromStr>(record: &RecordView<'_>, name: &str) -> Option<T> {
 
 /// Sends each check-back to a random gateway with the greatest claim to it. Returns the number that gateways received.
 async fn distribute(context: &Rc<Context>, halves: &[Half]) -> usize {
-    let requests = rpc::live_shards(context).into_iter().map(|to| (to, FindProducers(halves.to_vec())));
+    let groups: BTreeSet<_> = halves.iter().map(|half| &half.group).collect();
+    let lookups = rpc::live_nodes(context).into_iter().map(|first| {
+        let names = groups.iter().copied().cloned().collect();
+        reactor::timeout(CHECK_CALL_TIMEOUT, directory::locate(context, first.node, names))
+    });
+    let candidates = join_all(lookups).await.into_iter().flatten().flatten();
+    let requests = candidates.map(|to| (to, FindProducers(halves.to_vec())));
     let responses = rpc::gather(context, requests.collect(), CHECK_CALL_TIMEOUT).await;
     let gateways: Vec<_> = responses.into_iter().filter_map(|(to, found)| Some((to, found?.ok()?))).collect();
     let mut assigned = BTreeMap::<_, Vec<Half>>::new();

@@ -20,6 +20,7 @@ use crate::calls::{
     self, Calls, Changed, Claim, Inspect, Lock, Member, Members, Offsets, OldestCommit, Queue, Seek, Selector,
 };
 use crate::client::Client;
+use crate::directory::{Directory, Listing};
 use crate::limits::{CLIENT_ID_BYTES_MAX, GROUP_ENTRY_BYTES, HEARTBEAT_GROUPS_MAX, LOCK_QUEUES_MAX};
 use crate::request::{Failure, Outcome, Request, Response};
 use crate::{access, topics};
@@ -28,7 +29,7 @@ use crate::{access, topics};
 const FLAG_COMMIT_OFFSET: i32 = 1;
 
 /// The members of a producer group, by connection ID.
-type Producers = BTreeMap<u64, (Rc<Client>, Claim, Charge)>;
+type Producers = BTreeMap<u64, (Rc<Client>, Claim, Charge, Listing)>;
 
 /// The groups of a gateway's connections. All methods take wire names.
 pub(crate) struct Groups {
@@ -37,15 +38,17 @@ pub(crate) struct Groups {
     consumers: RefCell<BTreeMap<String, Rc<LocalGroup>>>,
     producers: RefCell<BTreeMap<String, Producers>>,
     pub(crate) requesters: Requesters,
+    pub(crate) directory: Rc<Directory>,
 }
 
 impl Groups {
-    pub(crate) fn new(calls: &Rc<Calls>) -> Rc<Self> {
+    pub(crate) fn new(calls: &Rc<Calls>, directory: Rc<Directory>) -> Rc<Self> {
         Rc::new(Self {
             calls: Rc::clone(calls),
             consumers: RefCell::default(),
             producers: RefCell::default(),
-            requesters: Requesters::default(),
+            requesters: Requesters::new(&directory),
+            directory,
         })
     }
 
@@ -138,7 +141,7 @@ impl Groups {
     /// Adds a connection to a producer group. This grants no permission.
     pub(crate) fn add_producer(&self, client: &Rc<Client>, group: &str, claim: Claim) -> Outcome<()> {
         let mut producers = self.producers.borrow_mut();
-        if let Some((_, known, _)) =
+        if let Some((_, known, ..)) =
             producers.get_mut(group).and_then(|members| members.get_mut(&client.id()))
         {
             *known = claim.max(*known);
@@ -147,7 +150,7 @@ impl Groups {
             producers
                 .entry(group.to_owned())
                 .or_default()
-                .insert(client.id(), (Rc::clone(client), claim, charge));
+                .insert(client.id(), (Rc::clone(client), claim, charge, self.directory.list(group)));
         }
         Ok(())
     }
@@ -159,7 +162,7 @@ impl Groups {
             .get(group)
             .into_iter()
             .flatten()
-            .map(|(_, (client, claim, _))| (*claim, Rc::clone(client)));
+            .map(|(_, (client, claim, ..))| (*claim, Rc::clone(client)));
         clients.filter(|(_, client)| !client.peer().liveness.is_closed()).collect()
     }
 

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use crate::client::Client;
+use crate::directory::{Directory, Listing};
 use crate::limits::CLIENT_ID_BYTES_MAX;
 
 /// Separates the two parts of an address.
@@ -17,20 +18,26 @@ const USER_SEPARATOR: &str = ";user=";
 type Key = (Rc<str>, u64);
 
 /// Each connection has at most one address, which bounds the memory. Several connections can have the same one.
-#[derive(Default)]
 pub(crate) struct Requesters {
+    directory: Rc<Directory>,
     /// The addresses by connection ID.
-    ids: RefCell<BTreeMap<u64, Rc<str>>>,
+    ids: RefCell<BTreeMap<u64, (Rc<str>, Listing)>>,
     clients: RefCell<BTreeMap<Key, Rc<Client>>>,
 }
 
 impl Requesters {
+    pub(crate) fn new(directory: &Rc<Directory>) -> Self {
+        Self { directory: Rc::clone(directory), ids: RefCell::default(), clients: RefCell::default() }
+    }
+
     /// Registers a connection under the client ID of its heartbeat.
     pub(crate) fn register(&self, client: &Rc<Client>, id: &str) {
+        let Some(id) = address(client, id).map(Rc::<str>::from) else { return self.remove(client) };
+        // The new listing comes first, so that other shards see no gap during a repeated heartbeat.
+        let listing = self.directory.list(&id);
         self.remove(client);
-        let Some(id) = address(client, id).map(Rc::<str>::from) else { return };
         self.clients.borrow_mut().insert((Rc::clone(&id), client.id()), Rc::clone(client));
-        self.ids.borrow_mut().insert(client.id(), id);
+        self.ids.borrow_mut().insert(client.id(), (id, listing));
     }
 
     /// Returns the address for a request that names the client ID `id`, or `None` if it has an address already, as when it
@@ -44,7 +51,7 @@ impl Requesters {
     }
 
     pub(crate) fn remove(&self, client: &Client) {
-        if let Some(id) = self.ids.borrow_mut().remove(&client.id()) {
+        if let Some((id, _)) = self.ids.borrow_mut().remove(&client.id()) {
             self.clients.borrow_mut().remove(&(id, client.id()));
         }
     }

@@ -163,6 +163,7 @@ fn calls_keep_their_format() {
         Call::ChangeLock(Box::new(change_lock())),
         Call::Cancel(Box::new(calls::Cancel(locks()))),
         Call::Redirect(Box::new(redirect())),
+        Call::Locate(Box::new(calls::Locate(vec![group()]))),
     ];
     assert_variants!("call", calls);
 }
@@ -222,6 +223,7 @@ fn replies_keep_their_format() {
         Reply::ChangeLock(Ok(())),
         Reply::Cancel(Ok(())),
         Reply::Redirect(Ok(Some(calls::BrokerAddress { text: "address".to_owned(), ip: [1; 4], port: 2 }))),
+        Reply::Locate(Ok(vec![1])),
     ];
     assert_variants!("reply", replies);
 }
