@@ -8,21 +8,22 @@ import sys
 import tempfile
 
 from .certificates import authority, trusted_certificate
-from .environment import BINARY, NODES, SECURE, TIMEOUT, WORK, unique
+from .environment import BINARY, NODES, SECURE, SHARDS, TIMEOUT, WORK, shards_of, unique
 from .ports import free_port
 from .servers import Corelane, form_cluster, properties_text, start_all
 
 AMQP_PROTOCOLS = ("AMQP", "MANAGEMENT")
 # These let several nodes share one busy machine.
 MACHINE_SETTINGS = {
-    "cores": 2,
+    "cores": shards_of(1),
     "cores.pin": "false",
     "auto.shard.balance.enable": "false" if os.environ.get("PLACEMENT") == "spread" else None,
     "commit.log.bytes": 32 << 20,
     "storage.volatile": "true",
-    # Short enough for failover tests, and long enough that a busy machine does not cause a failover.
-    "broker.session.timeout.ms": 3000,
-    "controller.quorum.fetch.timeout.ms": 1500,
+    # Short enough for failover tests, and long enough that a busy machine does not cause a failover. Many shards
+    # on few cores need the defaults.
+    "broker.session.timeout.ms": None if SHARDS else 3000,
+    "controller.quorum.fetch.timeout.ms": None if SHARDS else 1500,
 }
 
 
@@ -72,7 +73,7 @@ class Cluster:
             secrets = dict.fromkeys([self.user, *self.spare_access_keys], self.password)
             self.credentials_file.write_text(properties_text(secrets))
         for number, node in enumerate(self.nodes, 1):
-            node.settings |= {"node.id": number} | shared | (settings or {})
+            node.settings |= {"node.id": number, "cores": shards_of(number)} | shared | (settings or {})
 
     def start(self):
         """Starts or resumes the nodes that are not serving, and waits until the cluster is healthy."""

@@ -22,6 +22,8 @@ HAS_GIVEN_BINARY = "CORELANE_BIN" in os.environ
 # The variable is removed because a broker would read it as a setting.
 BINARY = os.path.abspath(os.environ.pop("CORELANE_BIN", TARGET / "release/corelane"))
 NODES = int(os.environ.get("NODES", "1"))
+# The shard count of each node in turn. Without it, every node has two.
+SHARDS = [int(count) for count in os.environ.get("SHARDS", "").split(",") if count]
 SECURE = bool(os.environ.get("SECURE"))
 QUICK = bool(os.environ.get("QUICK"))
 # Whether the tests check their own expectations against RabbitMQ, Artemis, mosquitto or Apache RocketMQ.
@@ -32,6 +34,11 @@ TIMEOUT = 30
 atexit.register(shutil.rmtree, WORK, ignore_errors=True)
 # SIGTERM raises KeyboardInterrupt, so that cleanups run.
 signal.signal(signal.SIGTERM, signal.default_int_handler)
+
+
+def shards_of(number):
+    """Returns the shard count of a node, whose numbers start at 1."""
+    return SHARDS[(number - 1) % len(SHARDS)] if SHARDS else 2
 
 
 def unique(prefix="test"):

@@ -43,6 +43,14 @@ def soak(*arguments):
     run("python3", "soak.py", *arguments)
 
 
+@suite("many-cores")
+def many_cores(*arguments):
+    """Complete answers, sockets between nodes and calls between shards, on three nodes with 64, 64 and 48 shards."""
+    use_python(*requirements.CLIENTS)
+    export(SHARDS=os.environ.get("SHARDS") or "64,64,48")
+    run_unittest(*arguments)
+
+
 @suite("memory", seconds=1800)
 def memory(*arguments):
     """The memory of small nodes and containers, with stalled consumers of every protocol and with large backlogs."""

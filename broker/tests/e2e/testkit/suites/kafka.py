@@ -9,7 +9,7 @@ import threading
 
 from .. import packages
 from ..certificates import certificate
-from ..environment import BINARY, NODES, SECURE, WORK
+from ..environment import BINARY, NODES, SECURE, WORK, shards_of
 from ..ports import free_port
 from ..runner import export, need, run, run_unittest, serving, skip, suite, use_python
 from ..servers import Corelane, form_cluster, kafka_distribution, metric_samples
@@ -53,13 +53,14 @@ def run_client(*command):
 
 
 def create_nodes():
-    settings = {"cores": 2, "listen": LISTEN, "group.initial.rebalance.delay.ms": 0}
+    settings = {"listen": LISTEN, "group.initial.rebalance.delay.ms": 0}
     if NODES > 1:
         settings["leader.imbalance.check.interval.seconds"] = 2
     nodes = [Corelane(WORK, free_port(7), settings=settings, probe=False) for _ in range(NODES)]
     form_cluster(nodes)
     for number, node in enumerate(nodes, 1):
         node.settings |= {
+            "cores": shards_of(number) if LISTEN == "shared" else 2,
             "broker.rack": f"rack-{number}",
             "admin.listener": f"127.0.0.1:{node.port + ADMIN_PORT_OFFSET}",
         }
