@@ -12,7 +12,9 @@ use broker_operations::link::{
     Status, Summary,
 };
 use broker_server::context::Context;
-use broker_server::operations::{Caller, Reply, call, coordinator, gather_nodes, gather_shards, invalid};
+use broker_server::operations::{
+    Caller, Gathered, Reply, call, coordinator, gather_nodes, gather_shards, invalid,
+};
 use serde_derive::{Deserialize, Serialize};
 
 use crate::changes::{Change, find};
@@ -170,7 +172,11 @@ async fn transition(
 /// Commits a change and waits until every live shard has applied it, so that it is in effect when it is reported.
 async fn apply(caller: &Caller, link: &str, change: Change) -> Reply<Changed> {
     let topics = caller.propose(change).await?;
-    gather_shards(&caller.context, &ConfirmApplied { link: link.to_owned() }).await;
+    let replies = gather_shards(&caller.context, &ConfirmApplied { link: link.to_owned() }).await;
+    Gathered::of_replies(&caller.context, replies).complete().map_err(|error| {
+        let advice = "The change is committed, but may not be in effect there yet";
+        CommandError::new(error.code, format!("{} {advice}; see `corelane link list`.", error.message))
+    })?;
     Ok(Changed { topics })
 }
 

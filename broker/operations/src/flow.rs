@@ -34,13 +34,25 @@ pub struct Node {
     /// The number of ready and unacknowledged messages in a queue or a rule to MQTT.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backlog: Option<u64>,
+    /// The IDs of the nodes that did not respond, if figures are unknown for that reason.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_nodes: Vec<i32>,
 }
 
 impl Node {
     /// Returns a node without figures.
     pub fn new(Reference { kind, vhost, name }: Reference, topic: Option<&str>) -> Self {
         let topic = topic.map(str::to_owned);
-        Self { kind, vhost, name, topic, rate_in: None, rate_out: None, backlog: None }
+        Self {
+            kind,
+            vhost,
+            name,
+            topic,
+            rate_in: None,
+            rate_out: None,
+            backlog: None,
+            missing_nodes: Vec::new(),
+        }
     }
 
     /// Returns the kind, the virtual host and the name.
@@ -82,6 +94,9 @@ pub struct Overview {
     pub edges: Vec<Edge>,
     /// Whether there are more nodes or edges.
     pub truncated: bool,
+    /// The IDs of the nodes that did not respond, so that more forwards may be paused.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_nodes: Vec<i32>,
 }
 
 /// Lists the edges that start or end at some resources.
@@ -104,6 +119,9 @@ pub struct Edges {
     pub edges: Vec<Edge>,
     /// Whether there are more edges.
     pub truncated: bool,
+    /// The IDs of the nodes that did not respond, so that more forwards may be paused.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_nodes: Vec<i32>,
 }
 
 /// Returns the node of each resource with its figures, or `None` if it is unknown or hidden.
@@ -130,6 +148,9 @@ pub struct SessionEdges {
     pub edges: Vec<SessionEdge>,
     /// Whether the caller may describe the cluster, and no virtual host is omitted.
     pub is_whole_cluster: bool,
+    /// The IDs of the nodes that did not respond.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_nodes: Vec<i32>,
 }
 
 /// The path to all MQTT sessions of one virtual host.

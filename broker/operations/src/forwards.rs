@@ -70,6 +70,9 @@ pub struct Counts {
     pub paused: usize,
     /// The number of forwards that run without an owner.
     pub unowned: u64,
+    /// The IDs of the nodes that did not respond.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_nodes: Vec<i32>,
 }
 
 /// Gives forwards to another owner. Exactly one of `ids`, `from` and `unowned` must select them.

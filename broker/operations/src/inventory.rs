@@ -199,6 +199,9 @@ pub struct TopicUsage {
     pub dependents: Vec<Dependent>,
     /// `false` if there are more readers or writers, or if a shard did not respond.
     pub complete: bool,
+    /// The IDs of the nodes that did not respond.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_nodes: Vec<i32>,
 }
 
 /// A resource or a client that sends or receives messages.

@@ -161,6 +161,9 @@ pub struct FoundSessions {
     pub truncated: bool,
     /// Whether all session coordinators responded.
     pub complete: bool,
+    /// The IDs of the nodes that did not respond.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_nodes: Vec<i32>,
 }
 
 /// A session that matches a [`FindSessions`], in the form of the other results of `corelane find`.

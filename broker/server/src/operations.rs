@@ -3,12 +3,14 @@
 //! [`broker_operations`] declares the operations. A feature registers a handler for each on every shard, and clients
 //! reach it on any node through the `Management` API. A handler can in turn reach other shards and nodes with [`call`],
 //! [`gather_nodes`] and [`gather_shards`]. Those calls have handlers of their own, which no client can invoke.
+//! [`Gathered`] keeps their responses together with the nodes that gave none.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::time::Duration;
 
-use broker_config::ids::{NodeId, ShardAddress, ShardId};
+use broker_config::ids::{ShardAddress, ShardId};
 use broker_controller::command::{Command, CommandError, Mode};
 use broker_metadata::session::Session;
 use broker_metadata::view::Access;
@@ -28,6 +30,56 @@ use crate::rpc;
 
 /// The result of an operation.
 pub type Reply<T> = Result<T, CommandError>;
+
+/// The answer to a question that went to many shards, and the nodes that it lacks.
+///
+/// Whoever shows `found` must also show `missing_nodes`. Whoever acts on it must call [`Self::complete`].
+#[derive(Debug, Default)]
+pub struct Gathered<T> {
+    /// What the responding shards have reported.
+    pub found: T,
+    /// The IDs of the live nodes of which at least one shard did not respond.
+    pub missing_nodes: BTreeSet<i32>,
+}
+
+impl<T> Gathered<Vec<T>> {
+    /// Collects the result of [`rpc::gather`].
+    ///
+    /// A node that was fenced during the call is not missing, because a later call would not ask it.
+    pub fn of_responses(
+        context: &Context,
+        responses: impl IntoIterator<Item = (ShardAddress, Option<T>)>,
+    ) -> Self {
+        let (image, mut gathered) = (context.shard.image(), Self::default());
+        for (ShardAddress { node, .. }, response) in responses {
+            match response {
+                Some(response) => gathered.found.push(response),
+                None if node == image.local_node() || image.is_live(node) => {
+                    gathered.missing_nodes.insert(node.0);
+                }
+                None => {}
+            }
+        }
+        gathered
+    }
+
+    /// Like [`Self::of_responses`], for the result of [`gather`]. An error counts as no response.
+    pub fn of_replies(context: &Context, replies: Vec<(ShardAddress, Reply<T>)>) -> Self {
+        Self::of_responses(context, replies.into_iter().map(|(from, reply)| (from, reply.ok())))
+    }
+}
+
+impl<T> Gathered<T> {
+    /// Converts the answer, and keeps the missing nodes.
+    pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> Gathered<U> {
+        Gathered { found: convert(self.found), missing_nodes: self.missing_nodes }
+    }
+
+    /// Returns the answer, or the error of [`require_all`].
+    pub fn complete(self) -> Reply<T> {
+        require_all(&self.missing_nodes).map(|()| self.found)
+    }
+}
 
 /// The origin of a request, and the shard that serves it.
 pub struct Caller {
@@ -84,6 +136,11 @@ pub fn invalid(message: impl Into<String>) -> CommandError {
     CommandError::new(ErrorCode::InvalidRequest, message)
 }
 
+/// Fails with a `BROKER_NOT_AVAILABLE` error that names the missing nodes, if there are any.
+pub fn require_all(missing_nodes: &BTreeSet<i32>) -> Reply<()> {
+    if missing_nodes.is_empty() { Ok(()) } else { Err(no_response(missing_nodes.iter().copied())) }
+}
+
 /// Authorizes and serves a client's request, and returns the response as JSON text.
 pub async fn serve_client(
     context: &Rc<Context>,
@@ -121,7 +178,7 @@ pub async fn gather_nodes<O: Operation>(
     context: &Rc<Context>,
     request: &O,
 ) -> Vec<(ShardAddress, Reply<O::Response>)> {
-    gather(context, rpc::live_nodes(context), request).await
+    gather(context, rpc::live_nodes(context), request, GATHER_TIMEOUT).await
 }
 
 /// Makes a [`call`] to every shard of every live node, and waits a limited time for the replies.
@@ -129,7 +186,18 @@ pub async fn gather_shards<O: Operation>(
     context: &Rc<Context>,
     request: &O,
 ) -> Vec<(ShardAddress, Reply<O::Response>)> {
-    gather(context, rpc::live_shards(context), request).await
+    gather(context, rpc::live_shards(context), request, GATHER_TIMEOUT).await
+}
+
+/// Makes a [`call`] to each of `targets` through [`rpc::gather`], and waits up to `timeout` for the replies.
+pub async fn gather<O: Operation>(
+    context: &Rc<Context>,
+    targets: Vec<ShardAddress>,
+    request: &O,
+    timeout: Duration,
+) -> Vec<(ShardAddress, Reply<O::Response>)> {
+    let replies = gather_json(context, targets, O::NAME, &to_json(request), timeout).await;
+    replies.into_iter().map(|(from, reply)| (from, decode_response(from, reply))).collect()
 }
 
 /// Returns the shard that runs cluster-wide background work: the first shard of the live node with the lowest ID.
@@ -209,21 +277,13 @@ fn call_json<'a>(
     Box::pin(async move { decode_reply(to, rpc::call(context, to, request?).await.as_ref()) })
 }
 
-async fn gather<O: Operation>(
-    context: &Rc<Context>,
-    targets: Vec<ShardAddress>,
-    request: &O,
-) -> Vec<(ShardAddress, Reply<O::Response>)> {
-    let replies = gather_json(context, targets, O::NAME, &to_json(request)).await;
-    replies.into_iter().map(|(from, reply)| (from, decode_response(from, reply))).collect()
-}
-
 #[inline(never)]
 fn gather_json<'a>(
     context: &'a Rc<Context>,
     targets: Vec<ShardAddress>,
     operation: &str,
     body: &Value,
+    timeout: Duration,
 ) -> LocalBoxFuture<'a, Vec<(ShardAddress, Reply<Value>)>> {
     let request = encode_request(operation, body);
     Box::pin(async move {
@@ -231,7 +291,7 @@ fn gather_json<'a>(
             Ok(request) => targets.into_iter().map(|to| (to, request.clone())).collect(),
             Err(error) => return targets.into_iter().map(|to| (to, Err(error.clone()))).collect(),
         };
-        let responses = rpc::gather(context, requests, GATHER_TIMEOUT).await;
+        let responses = rpc::gather(context, requests, timeout).await;
         responses.into_iter().map(|(from, response)| (from, decode_reply(from, response.as_ref()))).collect()
     })
 }
@@ -242,7 +302,7 @@ fn encode_request(operation: &str, body: &Value) -> Reply<OperationRequest> {
 
 fn decode_reply(from: ShardAddress, response: Option<&Bytes>) -> Reply<Value> {
     let decoded = response.and_then(|response| serde_json::from_slice::<(i16, Value)>(response).ok());
-    let (code, body) = decoded.ok_or_else(|| no_response(from.node))?;
+    let (code, body) = decoded.ok_or_else(|| no_response([from.node.0]))?;
     if code == 0 {
         return Ok(body);
     }
@@ -267,8 +327,10 @@ fn check_size(text: String) -> Reply<Bytes> {
     Ok(text.into())
 }
 
-fn no_response(node: NodeId) -> CommandError {
-    CommandError::new(ErrorCode::BrokerNotAvailable, format!("Node {} did not respond.", node.0))
+fn no_response(nodes: impl IntoIterator<Item = i32>) -> CommandError {
+    let ids: Vec<_> = nodes.into_iter().map(|id| id.to_string()).collect();
+    let noun = if ids.len() == 1 { "Node" } else { "Nodes" };
+    CommandError::new(ErrorCode::BrokerNotAvailable, format!("{noun} {} did not respond.", ids.join(", ")))
 }
 
 fn unknown(operation: &str) -> CommandError {

@@ -1,4 +1,4 @@
-//! AMQP 0-9-1 on one node, with the protocols that share its logins and limits. The suites in `broker/tests/e2e` cover
+//! AMQP 0-9-1, with the protocols that share its logins and limits. The suites in `broker/tests/e2e` cover
 //! them with real clients.
 
 mod anonymous;
@@ -6,6 +6,7 @@ mod consumers;
 mod definitions;
 mod message_size;
 mod oauth;
+mod silent_nodes;
 mod temporary_topics;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -47,14 +48,20 @@ struct Device {
 
 impl Node {
     fn start(settings: &[&str]) -> Self {
-        let [port, amqp_port, mqtt_port, stomp_port, management_port] = [(); 5].map(|()| free_port());
+        let node = Self::launch(free_port(), settings);
+        node.broker.wait_ready();
+        node
+    }
+
+    /// Launches a node with its Kafka listener on `port`, without waiting for it to become ready.
+    fn launch(port: u16, settings: &[&str]) -> Self {
+        let [amqp_port, mqtt_port, stomp_port, management_port] = [(); 4].map(|()| free_port());
         let listeners = format!(
             "listeners=PLAINTEXT://127.0.0.1:{port},AMQP://127.0.0.1:{amqp_port},MQTT://127.0.0.1:{mqtt_port},\
              STOMP://127.0.0.1:{stomp_port},MANAGEMENT://127.0.0.1:{management_port}"
         );
         let defaults = [listeners.as_str(), "commit.log.bytes=8388608", "unrestricted.access=loopback"];
         let broker = Broker::launch(port, None, &[], &[&defaults, settings].concat());
-        broker.wait_ready();
         Self { broker, amqp_port, mqtt_port, stomp_port, management_port }
     }
 

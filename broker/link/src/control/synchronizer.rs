@@ -15,7 +15,7 @@ use broker_metadata::records::link::{LinkState, Mirror};
 use broker_metadata::topic_name::PARKING_SUFFIX;
 use broker_operations::link::{self as api, Promotion};
 use broker_server::context::Context;
-use broker_server::operations::{Reply, gather_shards, invalid};
+use broker_server::operations::{Gathered, Reply, gather_shards, invalid, require_all};
 use reactor::Instant;
 use wire::kafka::Str;
 
@@ -216,11 +216,15 @@ impl Synchronizer {
         error.map_or(Ok(()), Err)?;
         let stable = self.source.offsets(&cut.topics, Boundary::LastStable).await?;
         self.read_timers(&cut.topics, Some(selector)).await?;
-        self.read_progress().await;
+        require_all(&self.read_progress().await)?;
         groups::retain_topics(&mut cut.groups, |topic| selector.matches(topic));
         let mut blockers = self.topic_blockers(selector, &stable)?;
         if blockers.is_empty() {
-            blockers = self.timer_blockers(selector).await;
+            blockers = self.timer_blockers(selector).await?;
+        }
+        if blockers.is_empty() {
+            // The wait for deliveries reads the progress again, which then lacks a partition that has lost its leader.
+            blockers = self.topic_blockers(selector, &stable)?;
         }
         let active = cut.groups.iter().filter(|(_, group)| group.has_members);
         blockers.extend(active.map(|(id, _)| format!("group '{id}' has members in the source")));
@@ -296,13 +300,13 @@ impl Synchronizer {
 
     /// Returns a reason for each selected partition that lacks pending records of its source, or the deliveries up to
     /// the time when its timers were read. A group may have consumed those, and the mirror may lack their originals.
-    async fn timer_blockers(&self, selector: &Selector) -> Vec<String> {
+    async fn timer_blockers(&self, selector: &Selector) -> Reply<Vec<String>> {
         let (started_at, lagging) = (reactor::now(), || self.report.borrow().missing_deliveries(selector));
         while lagging().is_some() && started_at.elapsed() < DELIVERIES_WAIT {
             reactor::sleep(RECONCILE_DELAY).await;
-            self.read_progress().await;
+            require_all(&self.read_progress().await)?;
         }
-        let first_hidden = timers::first_hidden(&self.context, &self.name).await;
+        let first_hidden = timers::first_hidden(&self.context, &self.name).await?;
         let (report, mut blockers) = (self.report.borrow(), Vec::from_iter(lagging()));
         // Only read-only mirrors report their progress.
         for key @ (topic, index) in report.progress.keys().filter(|(topic, _)| selector.matches(topic)) {
@@ -317,7 +321,7 @@ impl Synchronizer {
                 ));
             }
         }
-        blockers
+        Ok(blockers)
     }
 
     /// Reads the source's timers for the mirrors that are `promoting`. An ordinary round reads them for the promoted
@@ -402,13 +406,15 @@ impl Synchronizer {
         Ok((Cut { read_at, groups, ends, topics }, acl_error))
     }
 
-    /// Asks every shard how far its mirror partitions have come.
-    async fn read_progress(&self) {
+    /// Asks every shard how far its mirror partitions have come, and returns the nodes that did not respond.
+    async fn read_progress(&self) -> BTreeSet<i32> {
         let replies = gather_shards(&self.context, &ListProgress { link: self.name.clone() }).await;
-        let rows = replies.into_iter().filter_map(|(_, reply)| reply.ok());
+        let Gathered { found, missing_nodes } = Gathered::of_replies(&self.context, replies);
+        let rows = found.into_iter();
         let progress =
             rows.flatten().map(|(topic, index, end, problem)| ((Str::from(topic), index), (end, problem)));
         self.report.borrow_mut().progress = progress.collect();
+        missing_nodes
     }
 
     /// Returns whether every read-only mirror has committed its part of a cut.

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use broker_metadata::links::Link;
 use broker_metadata::topic_name::PARKING_SUFFIX;
 use broker_server::context::Context;
-use broker_server::operations::{Caller, Reply, gather_shards};
+use broker_server::operations::{Caller, Gathered, Reply, gather_shards};
 use broker_shard::PartitionId;
 use broker_shard::partition::Role;
 use reactor::Instant;
@@ -110,10 +110,10 @@ pub(super) async fn read(
 }
 
 /// Returns the offset from which each mirror partition has the hidden records of its source, if it has any.
-pub(super) async fn first_hidden(context: &Rc<Context>, link: &str) -> BTreeMap<PartitionKey, i64> {
+pub(super) async fn first_hidden(context: &Rc<Context>, link: &str) -> Reply<BTreeMap<PartitionKey, i64>> {
     let replies = gather_shards(context, &ListFirstHidden { link: link.to_owned() }).await;
-    let rows = replies.into_iter().filter_map(|(_, reply)| reply.ok());
-    rows.flatten().map(|(topic, index, offset)| ((Str::from(topic), index), offset)).collect()
+    let rows = Gathered::of_replies(context, replies).complete()?.into_iter().flatten();
+    Ok(rows.map(|(topic, index, offset)| ((Str::from(topic), index), offset)).collect())
 }
 
 /// Serves [`first_hidden`] for the partitions that this shard leads.

@@ -1,12 +1,13 @@
 //! Collects reports from the shards of all live nodes.
 //!
-//! A shard that does not respond within [`limits::REPORT_TIMEOUT`] is left out, so a listing never fails.
+//! A shard that does not respond within [`limits::REPORT_TIMEOUT`] is left out, and the result names its node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use broker_config::ids::ShardAddress;
 use broker_metadata::messaging::queue::QueueDefinition;
+use broker_server::operations::Gathered;
 use broker_server::{rpc, yielding};
 
 use super::report::{
@@ -15,52 +16,47 @@ use super::report::{
 use super::{Request, Response};
 use crate::{Messaging, host, limits};
 
-/// Returns the reports of the nodes that respond.
-pub async fn nodes(messaging: &Messaging) -> Vec<NodeReport> {
+/// Returns the reports of the nodes.
+pub async fn nodes(messaging: &Messaging) -> Gathered<Vec<NodeReport>> {
     let first_shards = rpc::live_nodes(&messaging.context).into_iter();
     let responses = call_each(messaging, first_shards.map(|address| (address, Request::Node))).await;
-    responses
-        .filter_map(|response| if let Response::Node(node) = response { Some(*node) } else { None })
-        .collect()
+    let node = |response| if let Response::Node(node) = response { Some(*node) } else { None };
+    responses.map(|responses| responses.into_iter().filter_map(node).collect())
 }
 
 /// Returns the resources of the nodes that respond, by node ID.
 pub async fn resources(messaging: &Messaging) -> BTreeMap<i32, ResourceReport> {
     let first_shards = rpc::live_nodes(&messaging.context).into_iter();
     let responses = call_each(messaging, first_shards.map(|address| (address, Request::Resources))).await;
-    responses
-        .filter_map(
-            |response| if let Response::Resources(it) = response { Some((it.node, *it)) } else { None },
-        )
-        .collect()
+    let entry = |response| if let Response::Resources(it) = response { Some((it.node, *it)) } else { None };
+    responses.found.into_iter().filter_map(entry).collect()
 }
 
 /// Returns the totals of the cluster.
-pub async fn totals(messaging: &Messaging) -> Totals {
+pub async fn totals(messaging: &Messaging) -> Gathered<Totals> {
+    let Gathered { found, missing_nodes } = call_all(messaging, Request::Totals).await;
     let mut sum = Totals::default();
-    for response in call_all(messaging, Request::Totals).await {
+    for response in found {
         let Response::Totals(totals) = response else { continue };
         sum.connections += totals.connections;
         sum.connections_opened += totals.connections_opened;
         sum.channels += totals.channels;
         sum.add_events(&totals.events);
     }
-    sum
+    Gathered { found: sum, missing_nodes }
 }
 
 /// Returns the connections that match a filter, with their channels.
-pub async fn connections(messaging: &Messaging, filter: ConnectionFilter) -> Vec<ConnectionReport> {
-    yielding::collect(
-        call_all(messaging, Request::Connections(Box::new(filter))).await.flat_map(connections_in),
-    )
-    .await
+pub async fn connections(messaging: &Messaging, filter: ConnectionFilter) -> Gathered<Vec<ConnectionReport>> {
+    let Gathered { found, missing_nodes } = call_all(messaging, Request::Connections(Box::new(filter))).await;
+    Gathered { found: yielding::collect(found.into_iter().flat_map(connections_in)).await, missing_nodes }
 }
 
 /// Returns the connections of the consumers of `queues`, by shard and ID.
 pub async fn consumer_connections(
     messaging: &Messaging,
     queues: impl Iterator<Item = &QueueReport>,
-) -> BTreeMap<(ShardAddress, u64), ConnectionReport> {
+) -> Gathered<BTreeMap<(ShardAddress, u64), ConnectionReport>> {
     let mut ids: BTreeMap<ShardAddress, BTreeSet<u64>> = BTreeMap::new();
     yielding::for_each(queues.flat_map(|queue| &queue.consumers), |consumer| {
         ids.entry(consumer.gateway).or_default().insert(consumer.connection);
@@ -68,28 +64,33 @@ pub async fn consumer_connections(
     .await;
     let requests = ids.into_iter().map(|(to, ids)| (to, Request::ConnectionsById(ids.into_iter().collect())));
     let mut found = BTreeMap::new();
-    yielding::for_each(call_each(messaging, requests).await.flat_map(connections_in), |connection| {
+    let Gathered { found: responses, missing_nodes } = call_each(messaging, requests).await;
+    yielding::for_each(responses.into_iter().flat_map(connections_in), |connection| {
         found.insert((connection.gateway, connection.id), connection);
     })
     .await;
-    found
+    Gathered { found, missing_nodes }
 }
 
 /// Returns the message counts of each exchange, by virtual host and name.
-pub async fn exchanges(messaging: &Messaging) -> BTreeMap<(String, String), ExchangeCounts> {
+pub async fn exchanges(messaging: &Messaging) -> Gathered<BTreeMap<(String, String), ExchangeCounts>> {
     let mut sums: BTreeMap<_, ExchangeCounts> = BTreeMap::new();
-    for response in call_all(messaging, Request::Exchanges).await {
+    let Gathered { found, missing_nodes } = call_all(messaging, Request::Exchanges).await;
+    for response in found {
         let Response::Exchanges(exchanges) = response else { continue };
         yielding::for_each(exchanges, |exchange| {
             sums.entry((exchange.vhost, exchange.name)).or_default().add(&exchange.counts);
         })
         .await;
     }
-    sums
+    Gathered { found: sums, missing_nodes }
 }
 
 /// Returns the current state of each queue, or `None` if the host of one of its parts is unavailable.
-pub async fn queues(messaging: &Messaging, queues: &[Arc<QueueDefinition>]) -> Vec<Option<QueueReport>> {
+pub async fn queues(
+    messaging: &Messaging,
+    queues: &[Arc<QueueDefinition>],
+) -> Gathered<Vec<Option<QueueReport>>> {
     let topology = messaging.topology();
     let mut by_host: BTreeMap<ShardAddress, Vec<_>> = BTreeMap::new();
     yielding::for_each(queues.iter().flat_map(|queue| topology.parts_of(queue)), |part| {
@@ -100,7 +101,8 @@ pub async fn queues(messaging: &Messaging, queues: &[Arc<QueueDefinition>]) -> V
     .await;
     let requests = by_host.into_iter().map(|(host, parts)| (host, Request::Queues(parts)));
     let mut reports = BTreeMap::new();
-    for response in call_each(messaging, requests).await {
+    let Gathered { found, missing_nodes } = call_each(messaging, requests).await;
+    for response in found {
         let Response::Queues(parts) = response else { continue };
         yielding::for_each(parts, |(part, report)| drop(reports.insert(part, report))).await;
     }
@@ -109,7 +111,7 @@ pub async fn queues(messaging: &Messaging, queues: &[Arc<QueueDefinition>]) -> V
         let first = parts.next()??;
         parts.try_fold(first, |sum, part| Some(merge(sum, part?)))
     };
-    yielding::collect(queues.iter().map(sum_parts)).await
+    Gathered { found: yielding::collect(queues.iter().map(sum_parts)).await, missing_nodes }
 }
 
 /// Closes a connection of any node with `CONNECTION_FORCED`. Returns `false` if its shard does not respond.
@@ -128,17 +130,9 @@ pub(crate) async fn close_connection_by_id(
     reason: &str,
 ) {
     let request = std::iter::once((gateway, Request::ConnectionsById(vec![id])));
-    for connection in call_each(messaging, request).await.flat_map(connections_in) {
+    for connection in call_each(messaging, request).await.found.into_iter().flat_map(connections_in) {
         close_connection(messaging, &connection, reason).await;
     }
-}
-
-/// Returns whether a connection of another shard has claimed a container ID.
-pub(super) async fn is_claimed_elsewhere(messaging: &Messaging, vhost_and_id: &(String, String)) -> bool {
-    let mut others = rpc::live_shards(&messaging.context);
-    others.retain(|address| *address != messaging.context.address());
-    let requests = others.into_iter().map(|to| (to, Request::IsClaimed(vhost_and_id.clone())));
-    call_each(messaging, requests).await.any(|response| matches!(response, Response::IsClaimed(true)))
 }
 
 /// Adds a part to a queue. A consumer is subscribed to every part, but is listed once.
@@ -155,7 +149,7 @@ fn connections_in(response: Response) -> Vec<ConnectionReport> {
     if let Response::Connections(connections) = response { connections } else { Vec::new() }
 }
 
-async fn call_all(messaging: &Messaging, request: Request) -> impl Iterator<Item = Response> {
+async fn call_all(messaging: &Messaging, request: Request) -> Gathered<Vec<Response>> {
     let shards = rpc::live_shards(&messaging.context).into_iter();
     call_each(messaging, shards.map(move |address| (address, request.clone()))).await
 }
@@ -163,7 +157,7 @@ async fn call_all(messaging: &Messaging, request: Request) -> impl Iterator<Item
 async fn call_each(
     messaging: &Messaging,
     requests: impl Iterator<Item = (ShardAddress, Request)>,
-) -> impl Iterator<Item = Response> {
+) -> Gathered<Vec<Response>> {
     let responses = rpc::gather(&messaging.context, requests.collect(), limits::REPORT_TIMEOUT).await;
-    responses.into_iter().filter_map(|(_, response)| response)
+    Gathered::of_responses(&messaging.context, responses)
 }

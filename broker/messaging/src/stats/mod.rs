@@ -46,14 +46,14 @@ pub struct Registry {
     pub stomp: metrics::StompMetrics,
     /// The links and transactions of AMQP 1.0 clients.
     pub amqp10: metrics::Amqp10Metrics,
-    /// The virtual host and ID of each [`containers::ContainerClaim`].
-    containers: RefCell<BTreeSet<(String, String)>>,
+    /// This shard's part of the node's container IDs.
+    containers: containers::Claims,
     /// The size of the files to which temporary queues have overflowed.
     pub(crate) overflow_bytes: Cell<u64>,
     /// The number of times that a search of a stored queue has run out of memory.
     pub(crate) stalled_searches: Rc<Cell<u64>>,
     /// The durable subscriptions that are near the limit of their backlog.
-    pub(crate) nearly_full: RefCell<std::collections::BTreeSet<crate::topology::QueuePart>>,
+    pub(crate) nearly_full: RefCell<BTreeSet<QueuePart>>,
     connections: RefCell<BTreeMap<u64, Rc<RegisteredConnection>>>,
     counters: metrics::Counters,
     connection_added: Notify,

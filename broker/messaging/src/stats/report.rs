@@ -239,9 +239,7 @@ pub(crate) async fn serve(messaging: Rc<Messaging>, request: Request) -> Respons
     match request {
         Request::Node => Response::Node(Box::new(local_node(&messaging))),
         Request::Resources => Response::Resources(Box::new(local_resources(&messaging).await)),
-        Request::IsClaimed(container) => {
-            Response::IsClaimed(registry.containers.borrow().contains(&container))
-        }
+        Request::IsClaimed(container) => Response::IsClaimed(registry.containers.is_claimed(&container)),
         Request::Totals => Response::Totals(Box::new(local_totals(&messaging).await)),
         Request::Connections(filter) => Response::Connections(connections(&messaging, &filter).await),
         Request::ConnectionsById(ids) => {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use broker_gateway::{ByteStream, Gateway, Input, plain_credentials, server_properties};
 use broker_messaging::auth::{self, Client, User};
-use broker_messaging::stats::containers::{self, ContainerClaim};
+use broker_messaging::stats::containers::{self, ClaimError, ContainerClaim};
 use broker_messaging::stats::{AMQP_1_0_PROTOCOL, ConnectionInfo, node_name};
 use broker_messaging::{Messaging, temporary};
 use broker_metrics::CloseReason;
@@ -105,7 +105,10 @@ impl Handshake<'_> {
             .map_err(|exception| Rejection::Refused(exception.into()))?;
         let claim = if open.desired_capabilities.iter().any(|name| name == SOLE_CONNECTION) {
             let claim = containers::claim(messaging, &client.vhost, &open.container_id).await;
-            Some(claim.ok_or_else(|| container_in_use(&open.container_id))?)
+            Some(claim.map_err(|error| match error {
+                ClaimError::InUse => container_in_use(&open.container_id),
+                ClaimError::NoResponse(node) => container_unchecked(&open.container_id, node),
+            })?)
         } else {
             None
         };
@@ -297,6 +300,12 @@ fn container_in_use(id: &str) -> Rejection {
     );
     failure.error.info = Map::build(&mut |map| _ = map.entry("invalid-field", Value::Symbol("container-id")));
     Rejection::Refused(failure)
+}
+
+/// Returns a refusal after which clients reconnect, unlike after that of a duplicate.
+fn container_unchecked(id: &str, node: i32) -> Rejection {
+    let reason = format!("node {node} did not respond, so container ID '{id}' may be in use; try again");
+    refuse(condition::CONNECTION_FORCED, &reason)
 }
 
 fn refuse(condition: &'static str, reason: &str) -> Rejection {

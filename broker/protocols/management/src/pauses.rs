@@ -1,13 +1,13 @@
 //! Gathers the pauses of forwards that only the hosts of queues know, because they concern single targets.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use broker_messaging::Topology;
 use broker_messaging::stats::report::QueueReport;
 use broker_metadata::messaging::queue::QueueDefinition;
 use broker_server::context::Context;
-use broker_server::operations::{Caller, Reply, gather_shards};
+use broker_server::operations::{Caller, Gathered, Reply, gather_shards};
 use serde_derive::{Deserialize, Serialize};
 
 /// The number of pauses that one shard reports.
@@ -28,21 +28,23 @@ pub(crate) fn register(context: &Context) {
     context.operations.serve_peers(list_on_shard);
 }
 
-/// Returns the pauses of all shards, and the nodes that did not respond.
-pub(crate) async fn gather(context: &Rc<Context>) -> (Pauses, BTreeSet<i32>) {
-    let (mut pauses, mut missing_nodes) = (Pauses::new(), BTreeSet::new());
-    for (from, reply) in gather_shards(context, &ListPausesOnShard {}).await {
-        match reply {
-            Ok(reasons) => pauses.extend(reasons),
-            Err(_) => _ = missing_nodes.insert(from.node.0),
-        }
-    }
-    (pauses, missing_nodes)
+/// Returns the pauses of all shards.
+pub(crate) async fn gather(context: &Rc<Context>) -> Gathered<Pauses> {
+    let replies = gather_shards(context, &ListPausesOnShard {}).await;
+    Gathered::of_replies(context, replies).map(|pauses| pauses.into_iter().flatten().collect())
 }
 
 /// Returns the pauses that [`is_paused`] needs for some queues. It makes no call unless messages wait in one of them.
-pub(crate) async fn gather_for(context: &Rc<Context>, reports: &[Option<QueueReport>]) -> Pauses {
-    if reports.iter().flatten().any(has_waiting_messages) { gather(context).await.0 } else { Pauses::new() }
+///
+/// The missing nodes include those of `reports`.
+pub(crate) async fn gather_for(
+    context: &Rc<Context>,
+    reports: &Gathered<Vec<Option<QueueReport>>>,
+) -> Gathered<Pauses> {
+    let is_needed = reports.found.iter().flatten().any(has_waiting_messages);
+    let mut pauses = if is_needed { gather(context).await } else { Gathered::default() };
+    pauses.missing_nodes.extend(&reports.missing_nodes);
+    pauses
 }
 
 /// Returns whether the dead letters of a queue, or the messages of a delay queue, are paused for any target.
@@ -57,7 +59,8 @@ pub(crate) fn is_paused(
             && topology.image.queue_forwards(queue).any(|forward| pauses.contains_key(&forward.to_string())))
 }
 
-fn has_waiting_messages(report: &QueueReport) -> bool {
+/// Returns whether the state of a queue depends on the pauses.
+pub(crate) fn has_waiting_messages(report: &QueueReport) -> bool {
     report.dead_letters_waiting > 0
 }
 

@@ -1,5 +1,6 @@
 //! Responses, and failures with RabbitMQ's status codes and bodies.
 
+use broker_server::operations::Gathered;
 use bytes::Bytes;
 use reactor::sync::Permit;
 use serde_json::{Value, json};
@@ -103,4 +104,10 @@ impl From<Failure> for Response {
     fn from(Failure { status, error, reason }: Failure) -> Self {
         Self::new(status, json!({ "error": error, "reason": reason }).to_string())
     }
+}
+
+/// Returns an answer to which every live node has contributed, or else fails with 503. RabbitMQ's clients would take
+/// a partial list or sum for the whole.
+pub(crate) fn complete<T>(gathered: Gathered<T>) -> Result<T> {
+    gathered.complete().map_err(|error| Failure::unavailable(format!("{} Try again.", error.message)))
 }

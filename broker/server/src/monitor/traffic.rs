@@ -14,7 +14,6 @@ use broker_operations::traffic::{ProtocolRates, Status, Traffic};
 use serde_derive::{Deserialize, Serialize};
 
 use crate::context::Context;
-use crate::join::join_all;
 use crate::limits::NODE_REPORT_TIMEOUT;
 use crate::operations::{self, Caller, Reply};
 use crate::rpc;
@@ -108,11 +107,9 @@ async fn status_of_node(caller: Caller, _: StatusOfNode) -> Reply<Vec<ProtocolRa
 async fn gather(context: &Rc<Context>) -> (ByProtocol<ProtocolActivity>, BTreeSet<i32>) {
     let (mut sums, mut missing) = (ByProtocol::<ProtocolActivity>::default(), BTreeSet::new());
     // A node that hangs must not delay `corelane status` for the usual timeout of operations.
-    let calls = rpc::live_nodes(context).into_iter().map(|to| async move {
-        (to, reactor::timeout(NODE_REPORT_TIMEOUT, operations::call(context, to, &StatusOfNode {})).await)
-    });
-    for (from, reply) in join_all(calls).await {
-        let Ok(Ok(rows)) = reply else {
+    let nodes = rpc::live_nodes(context);
+    for (from, reply) in operations::gather(context, nodes, &StatusOfNode {}, NODE_REPORT_TIMEOUT).await {
+        let Ok(rows) = reply else {
             missing.insert(from.node.0);
             continue;
         };

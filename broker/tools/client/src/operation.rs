@@ -58,13 +58,17 @@ pub fn collect_pages<O: Paged>(
     loop {
         let page = fetch(&request)?;
         items.extend(page.items);
-        for node in page.missing_nodes {
-            if missing.insert(node) {
-                note(&format!("node {node} did not respond, so the list may be incomplete"));
-            }
-        }
+        let new_nodes = page.missing_nodes.into_iter().filter(|node| missing.insert(*node));
+        note_missing_nodes(new_nodes, "the list may be incomplete");
         let Some(next) = page.next else { return Ok(items) };
         request.continue_after(next);
+    }
+}
+
+/// Reports each node that did not respond. `consequence` completes the phrase "so ...".
+pub fn note_missing_nodes(nodes: impl IntoIterator<Item = i32>, consequence: &str) {
+    for node in nodes {
+        note(&format!("node {node} did not respond, so {consequence}"));
     }
 }
 

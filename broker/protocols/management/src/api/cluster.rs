@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::{CORELANE_VERSION, Call, RABBITMQ_VERSION, connections, exchanges, node_name, queues};
 use crate::document::extend;
-use crate::response::{Failure, Response, Result};
+use crate::response::{Failure, Response, Result, complete};
 
 const EXCHANGE_TYPES: [(&str, &str); 7] = [
     ("direct", "Routes by equal routing keys"),
@@ -46,7 +46,8 @@ pub(super) async fn overview(call: &Call<'_>) -> Result {
         gather::queues(call.messaging, &queues),
     )
     .await;
-    let (queue_totals, consumers) = queues::sum(reports).await;
+    let (totals, nodes) = (totals?, complete(nodes)?);
+    let sum = queues::sum(complete(reports)?).await;
     let exchange_count = exchanges::of_vhosts(call, &vhosts).await.len();
     let exchange_types = EXCHANGE_TYPES
         .map(|(name, description)| json!({ "name": name, "description": description, "enabled": true }));
@@ -66,9 +67,9 @@ pub(super) async fn overview(call: &Call<'_>) -> Result {
         "rates_mode": "basic", "disable_stats": false, "enable_queue_totals": false,
         "default_queue_type": call.messaging.context.config.amqp.default_queue_type.as_deref().unwrap_or("classic"),
         "exchange_types": exchange_types, "listeners": listeners.collect::<Value>(), "contexts": [],
-        "message_stats": connections::message_stats(&totals.events), "queue_totals": queues::lengths(&queue_totals),
+        "message_stats": connections::message_stats(&totals.events), "queue_totals": sum.lengths(),
         "object_totals": {
-            "connections": totals.connections, "channels": totals.channels, "consumers": consumers,
+            "connections": totals.connections, "channels": totals.channels, "consumers": sum.consumers,
             "queues": queues.len(), "exchanges": exchange_count,
         },
     });
@@ -99,11 +100,9 @@ pub(super) async fn set_name(call: &Call<'_>) -> Result {
 pub(super) async fn nodes(call: &Call<'_>, name: Option<&str>) -> Result {
     let (reports, resources) =
         futures_util::future::join(gather::nodes(call.messaging), gather::resources(call.messaging)).await;
-    let mut nodes = call
-        .topology
-        .image
-        .nodes()
-        .map(|it| node(it, reports.iter().find(|report| report.id == it.id.0), resources.get(&it.id.0)));
+    let mut nodes = call.topology.image.nodes().map(|it| {
+        node(it, reports.found.iter().find(|report| report.id == it.id.0), resources.get(&it.id.0))
+    });
     match name {
         None => call.listing.all(nodes).await,
         Some(name) => {
@@ -151,19 +150,19 @@ pub(super) fn cluster_name(call: &Call<'_>) -> String {
 }
 
 /// Returns the totals of the connections that the user may see.
-async fn totals(call: &Call<'_>) -> Totals {
+async fn totals(call: &Call<'_>) -> Result<Totals> {
     if call.has_role(Role::Monitoring) {
-        return gather::totals(call.messaging).await;
+        return complete(gather::totals(call.messaging).await);
     }
     let own = ConnectionFilter { user: Some(call.user.name.to_string()), ..ConnectionFilter::default() };
     let mut totals = Totals::default();
-    for connection in gather::connections(call.messaging, own).await {
+    for connection in complete(gather::connections(call.messaging, own).await)? {
         totals.connections += 1;
         totals.channels += connection.channels.len() as u64;
         connection.channels.iter().for_each(|channel| totals.add_events(&channel.events));
         reactor::yield_if_needed().await;
     }
-    Totals { connections_opened: totals.connections, ..totals }
+    Ok(Totals { connections_opened: totals.connections, ..totals })
 }
 
 fn node(node: &Node, report: Option<&NodeReport>, resources: Option<&ResourceReport>) -> Value {

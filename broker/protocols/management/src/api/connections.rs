@@ -6,12 +6,13 @@ use broker_messaging::auth::Role;
 use broker_messaging::stats::report::{ChannelReport, ConnectionFilter, ConnectionReport};
 use broker_messaging::stats::{AMQP_1_0_PROTOCOL, Count, EVENTS, Event, gather};
 use broker_metadata::access::audit::{self, Subject};
+use broker_server::operations::Gathered;
 use broker_server::yielding;
 use serde_json::{Value, json};
 
 use super::{Call, counts, node_name, queues, require_role};
 use crate::document::extend;
-use crate::response::{Failure, Response, Result};
+use crate::response::{Failure, Response, Result, complete};
 use crate::tables;
 
 pub(super) async fn list(call: &Call<'_>, vhost: Option<&str>) -> Result {
@@ -27,11 +28,14 @@ pub(super) async fn close(call: &Call<'_>, name: &str) -> Result {
 }
 
 pub(super) async fn list_of_user(call: &Call<'_>, user: &str) -> Result {
-    call.listing.all(of_user(call, user, Role::Monitoring).await?.into_iter().map(|it| identity(&it))).await
+    let connections = complete(of_user(call, user, Role::Monitoring).await?)?;
+    call.listing.all(connections.into_iter().map(|it| identity(&it))).await
 }
 
+/// Closes the connections that it finds, and fails afterwards if a node may have more.
 pub(super) async fn close_of_user(call: &Call<'_>, user: &str) -> Result {
-    close_all(call, of_user(call, user, Role::Administrator).await?).await
+    let Gathered { found, missing_nodes } = of_user(call, user, Role::Administrator).await?;
+    complete(Gathered { found: close_all(call, found).await?, missing_nodes })
 }
 
 pub(super) async fn list_channels(call: &Call<'_>, vhost: Option<&str>) -> Result {
@@ -48,7 +52,7 @@ pub(super) async fn get_channel(call: &Call<'_>, name: &str) -> Result {
     let found = connection.channels.iter().find(|it| channel_name(&connection, it.number) == name);
     let mut item = channel(&connection, found.ok_or_else(Failure::not_found)?);
     let queues = queues::of_vhosts(call, &call.monitored_vhosts(Some(&connection.vhost))?).await;
-    let reports = gather::queues(call.messaging, &queues).await;
+    let reports = complete(gather::queues(call.messaging, &queues).await)?;
     let connections = BTreeMap::from([((connection.gateway, connection.id), connection)]);
     let consumers = queues::consumers(call, &queues, &reports, &connections)
         .filter(|it| it["channel_details"]["name"] == name);
@@ -91,19 +95,22 @@ pub(super) fn channel_details(connection: &ConnectionReport, number: u16) -> Val
 async fn visible(call: &Call<'_>, vhost: Option<&str>) -> Result<Vec<ConnectionReport>> {
     let vhost = vhost.map(|name| call.vhost(name).map(|_| name.to_owned())).transpose()?;
     let user = (!call.has_role(Role::Monitoring)).then(|| call.user.name.to_string());
-    Ok(gather::connections(call.messaging, ConnectionFilter { name: None, user, vhost }).await)
+    complete(gather::connections(call.messaging, ConnectionFilter { name: None, user, vhost }).await)
 }
 
 /// Finds a connection. That of another user requires `role`.
 async fn find(call: &Call<'_>, name: &str, role: Role) -> Result<ConnectionReport> {
     let filter = ConnectionFilter { name: Some(name.to_owned()), ..ConnectionFilter::default() };
-    let connection =
-        gather::connections(call.messaging, filter).await.pop().ok_or_else(Failure::not_found)?;
+    let mut gathered = gather::connections(call.messaging, filter).await;
+    let Some(connection) = gathered.found.pop() else {
+        complete(gathered)?;
+        return Err(Failure::not_found());
+    };
     authorize(call, &connection.user, role).map(|()| connection)
 }
 
 /// Returns the connections of a user. Those of another user require `role`.
-async fn of_user(call: &Call<'_>, user: &str, role: Role) -> Result<Vec<ConnectionReport>> {
+async fn of_user(call: &Call<'_>, user: &str, role: Role) -> Result<Gathered<Vec<ConnectionReport>>> {
     authorize(call, user, role)?;
     let filter = ConnectionFilter { user: Some(user.to_owned()), ..ConnectionFilter::default() };
     Ok(gather::connections(call.messaging, filter).await)
@@ -120,8 +127,8 @@ async fn close_all(call: &Call<'_>, connections: Vec<ConnectionReport>) -> Resul
     for connection in connections {
         if !gather::close_connection(call.messaging, &connection, reason).await {
             return Err(Failure::unavailable(format!(
-                "the node of connection '{}' does not respond",
-                connection.name
+                "node {} of connection '{}' does not respond",
+                connection.gateway.node.0, connection.name
             )));
         }
         audit::done(&call.user.session, "closed", Subject::Connection, &connection.name);

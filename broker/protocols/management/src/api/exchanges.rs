@@ -1,6 +1,6 @@
 //! Exchanges.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use broker_messaging::declare;
@@ -9,12 +9,13 @@ use broker_messaging::stats::report::{ExchangeCounts, QueueReport};
 use broker_metadata::messaging::exchange::Exchange;
 use broker_metadata::messaging::topic_permissions::MQTT_EXCHANGE;
 use broker_metadata::messaging::vhost::Vhost;
+use broker_server::operations::Gathered;
 use broker_server::yielding;
 use serde_json::{Value, json};
 use wire::amqp::method::{ExchangeDeclare, ExchangeDelete};
 use wire::kafka::Uuid;
 
-use super::{Call, counts};
+use super::{Call, add_missing_nodes, counts};
 use crate::document::{Object, short_string};
 use crate::pauses::{self, Pauses};
 use crate::response::{Failure, Response, Result};
@@ -22,11 +23,12 @@ use crate::tables;
 
 #[derive(Default)]
 struct Stats {
-    /// By virtual host and exchange.
+    /// By virtual host and exchange. It is empty if a node did not report its counts.
     counts: BTreeMap<(String, String), ExchangeCounts>,
     /// The report of each delay queue whose host is available.
     delay_queues: BTreeMap<Uuid, QueueReport>,
     pauses: Pauses,
+    missing_nodes: BTreeSet<i32>,
 }
 
 pub(super) async fn list(call: &Call<'_>, vhost: Option<&str>) -> Result {
@@ -111,14 +113,18 @@ async fn stats(call: &Call<'_>, exchanges: impl Iterator<Item = &Exchange>) -> S
     }
     let queues: Vec<_> = exchanges.filter_map(|exchange| exchange.delay_queue.clone()).collect();
     let reports = gather::queues(call.messaging, &queues).await;
-    let pauses = pauses::gather_for(&call.messaging.context, &reports).await;
+    let Gathered { found: pauses, mut missing_nodes } =
+        pauses::gather_for(&call.messaging.context, &reports).await;
     let delay_queues =
-        queues.iter().zip(reports).filter_map(|(queue, report)| Some((queue.id, report?))).collect();
-    Stats { counts: gather::exchanges(call.messaging).await, delay_queues, pauses }
+        queues.iter().zip(reports.found).filter_map(|(queue, report)| Some((queue.id, report?))).collect();
+    let counts = gather::exchanges(call.messaging).await;
+    missing_nodes.extend(&counts.missing_nodes);
+    Stats { counts: counts.complete().unwrap_or_default(), delay_queues, pauses, missing_nodes }
 }
 
 fn describe(call: &Call<'_>, vhost: &Vhost, exchange: &Exchange, stats: &Stats) -> Value {
     let mut item = definition(vhost, exchange);
+    add_missing_nodes(&mut item, &stats.missing_nodes);
     if let Some(policy) = vhost.exchange_policy(&exchange.name) {
         item["policy"] = policy.name.as_str().into();
     }

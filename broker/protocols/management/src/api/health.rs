@@ -3,10 +3,11 @@
 use broker_messaging::stats::gather;
 use broker_messaging::stats::report::{self, NodeReport};
 use broker_metadata::messaging::queue::QueueDefinition;
+use broker_server::operations::{Gathered, require_all};
 use broker_server::yielding;
 use serde_json::{Value, json};
 
-use super::{Call, node_name, queues};
+use super::{Call, add_missing_nodes, node_name, queues};
 use crate::document::extend;
 use crate::response::{Failure, Response, Result};
 
@@ -14,7 +15,7 @@ pub(super) async fn check(call: &Call<'_>, check: &[&str]) -> Result {
     let (context, node) = (&call.messaging.context, report::local_node(call.messaging));
     Ok(match check {
         ["alarms"] => alarms(&gather::nodes(call.messaging).await),
-        ["local-alarms"] => alarms(&[node]),
+        ["local-alarms"] => alarms(&Gathered { found: vec![node], ..Gathered::default() }),
         ["port-listener", port] => {
             let port: u16 = port.parse().map_err(|_| Failure::bad_request("Invalid port"))?;
             let ports: Vec<u16> = node.listeners.iter().map(|listener| listener.port).collect();
@@ -39,7 +40,7 @@ pub(super) async fn check(call: &Call<'_>, check: &[&str]) -> Result {
                 connections += context
                     .on_shard_uncounted(shard, |it| async move { it.connections.count() })
                     .await
-                    .unwrap_or(0);
+                    .map_err(|_| Failure::unavailable("the node is shutting down"))?;
             }
             let limit = context.config.network.max_connections;
             verdict(connections < limit as usize, "the node has reached max.connections", json!({}))
@@ -56,12 +57,16 @@ fn verdict(is_ok: bool, reason: &str, mut details: Value) -> Response {
     Response::new(if is_ok { 200 } else { 503 }, details.to_string())
 }
 
-fn alarms(nodes: &[NodeReport]) -> Response {
-    let blocked = nodes.iter().filter(|node| node.blocked_reason.is_some());
+fn alarms(nodes: &Gathered<Vec<NodeReport>>) -> Response {
+    let blocked = nodes.found.iter().filter(|node| node.blocked_reason.is_some());
     let alarms: Vec<Value> =
         blocked.map(|node| json!({ "node": node_name(node.id), "resource": "disk" })).collect();
-    let details = if alarms.is_empty() { json!({}) } else { json!({ "alarms": alarms }) };
-    verdict(alarms.is_empty(), "resource alarms are in effect", details)
+    let mut details = if alarms.is_empty() { json!({}) } else { json!({ "alarms": alarms }) };
+    add_missing_nodes(&mut details, &nodes.missing_nodes);
+    match require_all(&nodes.missing_nodes) {
+        Err(error) if alarms.is_empty() => verdict(false, &error.message, details),
+        _ => verdict(alarms.is_empty(), "resource alarms are in effect", details),
+    }
 }
 
 fn protocol_listeners(node: &NodeReport, wanted: &str) -> Response {

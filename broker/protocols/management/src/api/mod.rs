@@ -17,6 +17,7 @@ mod topic_permissions;
 mod users;
 mod vhosts;
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -88,6 +89,13 @@ pub(crate) fn require_role(messaging: &Messaging, user: &User, role: Role) -> Re
         Role::Monitoring => "Not monitor user",
         Role::Administrator => "Not administrator user",
     }))
+}
+
+/// Adds the nodes that did not respond to an object that lacks figures for that reason.
+fn add_missing_nodes(item: &mut Value, missing_nodes: &BTreeSet<i32>) {
+    if !missing_nodes.is_empty() {
+        item["missing_nodes"] = missing_nodes.iter().copied().collect();
+    }
 }
 
 impl Call<'_> {

@@ -12,16 +12,37 @@ use broker_metadata::access::{Action, VhostAction};
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage, QueueType};
 use broker_metadata::messaging::vhost::Vhost;
 use broker_metadata::view::Access;
+use broker_server::operations::Gathered;
 use broker_server::yielding;
 use serde_json::{Value, json};
 use wire::amqp::method::{QueueDeclare, QueueDelete};
 use wire::kafka::Uuid;
 
-use super::{Call, connections, counts, node_name};
+use super::{Call, add_missing_nodes, connections, counts, node_name};
 use crate::document::{Object, extend, short_string};
 use crate::pauses::{self, Pauses};
-use crate::response::{Failure, Response, Result};
+use crate::response::{Failure, Response, Result, complete};
 use crate::tables;
+
+/// The sum of several queues.
+#[derive(Default)]
+pub(super) struct Sum {
+    pub(super) counts: QueueReport,
+    pub(super) consumers: usize,
+    /// The number of queues that are down, and therefore not included.
+    unavailable: usize,
+}
+
+impl Sum {
+    /// Returns the [`lengths`], with the number of queues that they lack.
+    pub(super) fn lengths(&self) -> Value {
+        let mut lengths = lengths(&self.counts);
+        if self.unavailable > 0 {
+            lengths["unavailable_queues"] = self.unavailable.into();
+        }
+        lengths
+    }
+}
 
 pub(super) async fn list(call: &Call<'_>, vhost: Option<&str>) -> Result {
     let (mut queues, mut removed) = (Vec::new(), 0);
@@ -34,7 +55,7 @@ pub(super) async fn list(call: &Call<'_>, vhost: Option<&str>) -> Result {
     let dead = count_dead_letters(call, &queues).await;
     let items = queues
         .iter()
-        .zip(reports)
+        .zip(reports.found)
         .map(|(queue, report)| describe(call, queue, report.as_ref(), &pauses, &dead));
     call.listing.remaining(items, removed).await
 }
@@ -46,13 +67,17 @@ pub(super) async fn get(call: &Call<'_>, vhost: &str, name: &str) -> Result {
     let queue = find(call, vhost, name)?;
     let mut reports = reports(call, std::slice::from_ref(queue)).await;
     let pauses = pauses::gather_for(&call.messaging.context, &reports).await;
-    let report = reports.pop().flatten();
+    let report = reports.found.pop().flatten();
     let dead = count_dead_letters(call, std::slice::from_ref(queue)).await;
     let mut item = describe(call, queue, report.as_ref(), &pauses, &dead);
     if let Some(report) = report.filter(|_| call.has_stats()) {
         let connections = gather::consumer_connections(call.messaging, [&report].into_iter()).await;
-        let consumers = report.consumers.iter().filter_map(|it| consumer(call, queue, it, &connections));
-        item["consumer_details"] = yielding::collect(consumers).await.into();
+        // Autoscalers poll this path for the length, which is known even if the node of a consumer is silent.
+        add_missing_nodes(&mut item, &connections.missing_nodes);
+        if let Ok(connections) = connections.complete() {
+            let consumers = report.consumers.iter().filter_map(|it| consumer(call, queue, it, &connections));
+            item["consumer_details"] = yielding::collect(consumers).await.into();
+        }
     }
     Ok(call.listing.one(item))
 }
@@ -87,8 +112,8 @@ pub(super) async fn purge(call: &Call<'_>, vhost: &str, name: &str) -> Result {
 
 pub(super) async fn list_consumers(call: &Call<'_>, vhost: Option<&str>) -> Result {
     let queues = of_vhosts(call, &call.monitored_vhosts(vhost)?).await;
-    let reports = gather::queues(call.messaging, &queues).await;
-    let connections = gather::consumer_connections(call.messaging, reports.iter().flatten()).await;
+    let reports = complete(gather::queues(call.messaging, &queues).await)?;
+    let connections = complete(gather::consumer_connections(call.messaging, reports.iter().flatten()).await)?;
     call.listing.all(consumers(call, &queues, &reports, &connections)).await
 }
 
@@ -131,15 +156,17 @@ fn describing<'a>(vhost: &'a str, queue: &'a str) -> Action<'a> {
     Action::InVhost(vhost, VhostAction::Administer(Access::Describe, queue))
 }
 
-/// Returns the sum of the queues that are available, and the number of their consumers.
-pub(super) async fn sum(reports: impl IntoIterator<Item = Option<QueueReport>>) -> (QueueReport, usize) {
-    let (mut sum, mut consumers) = (QueueReport::default(), 0);
-    yielding::for_each(reports.into_iter().flatten(), |report| {
-        sum.add_counts(&report);
-        consumers += report.consumers.len();
+pub(super) async fn sum(reports: impl IntoIterator<Item = Option<QueueReport>>) -> Sum {
+    let mut sum = Sum::default();
+    yielding::for_each(reports, |report| match report {
+        Some(report) => {
+            sum.counts.add_counts(&report);
+            sum.consumers += report.consumers.len();
+        }
+        None => sum.unavailable += 1,
     })
     .await;
-    (sum, consumers)
+    sum
 }
 
 pub(super) fn lengths(report: &QueueReport) -> Value {
@@ -203,8 +230,11 @@ fn needs_reports(call: &Call<'_>) -> bool {
     call.has_stats() || call.request.flag("enable_queue_totals")
 }
 
-async fn reports(call: &Call<'_>, queues: &[Arc<QueueDefinition>]) -> Vec<Option<QueueReport>> {
-    if needs_reports(call) { gather::queues(call.messaging, queues).await } else { vec![None; queues.len()] }
+async fn reports(call: &Call<'_>, queues: &[Arc<QueueDefinition>]) -> Gathered<Vec<Option<QueueReport>>> {
+    if needs_reports(call) {
+        return gather::queues(call.messaging, queues).await;
+    }
+    Gathered { found: vec![None; queues.len()], ..Gathered::default() }
 }
 
 /// Returns the length of each available default dead-letter queue, by the ID of its source among `queues`.
@@ -222,7 +252,7 @@ async fn count_dead_letters(call: &Call<'_>, queues: &[Arc<QueueDefinition>]) ->
     })
     .await;
     if !targets.is_empty() {
-        for (source, report) in sources.into_iter().zip(reports(call, &targets).await) {
+        for (source, report) in sources.into_iter().zip(reports(call, &targets).await.found) {
             counts.extend(report.map(|it| (source, it.ready.total + it.unacknowledged.total)));
         }
     }
@@ -245,7 +275,7 @@ fn describe(
     call: &Call<'_>,
     queue: &QueueDefinition,
     report: Option<&QueueReport>,
-    pauses: &Pauses,
+    pauses: &Gathered<Pauses>,
     dead_letters: &BTreeMap<Uuid, u64>,
 ) -> Value {
     let topology = &call.topology;
@@ -254,7 +284,7 @@ fn describe(
     let has_hosts = topology.parts_of(queue).len() > 0
         && topology.parts_of(queue).all(|part| topology.host_of(part).is_some());
     let is_available = if needs_reports(call) { report.is_some() } else { has_hosts };
-    let state = match (is_available, pauses::is_paused(topology, queue, report, pauses)) {
+    let state = match (is_available, pauses::is_paused(topology, queue, report, &pauses.found)) {
         (false, _) => "down",
         (true, true) => "paused",
         (true, false) => "running",
@@ -273,6 +303,9 @@ fn describe(
     });
     extend(&mut item, more);
     extend(&mut item, placement(call, queue));
+    if report.is_none_or(pauses::has_waiting_messages) {
+        add_missing_nodes(&mut item, &pauses.missing_nodes);
+    }
     let ignored = topology.vhost(&queue.vhost).into_iter().flat_map(|vhost| vhost.ignored_policies(queue));
     let ignored: Vec<_> = ignored.map(|(policy, reason)| format!("{policy} ({reason})")).collect();
     if !ignored.is_empty() {

@@ -7,7 +7,7 @@ use broker_messaging::stats::gather;
 use broker_metadata::messaging::vhost::{Vhost, VhostAttributes};
 use serde_json::{Value, json};
 
-use super::{Call, node_name, queues};
+use super::{Call, add_missing_nodes, node_name, queues};
 use crate::document::{Object, extend};
 use crate::response::{Failure, Response, Result};
 
@@ -87,7 +87,8 @@ async fn describe(call: &Call<'_>, vhosts: &[&Arc<Vhost>]) -> impl Iterator<Item
     let cluster_state: Value =
         image.nodes().map(|node| (node_name(node.id.0), state(image.is_live(node.id)))).collect();
     let queues = if call.has_stats() { queues::of_vhosts(call, vhosts).await } else { Vec::new() };
-    let mut reports = queues.iter().zip(gather::queues(call.messaging, &queues).await).peekable();
+    let gathered = gather::queues(call.messaging, &queues).await;
+    let mut reports = queues.iter().zip(gathered.found).peekable();
     let mut described = Vec::new();
     for vhost in vhosts {
         let mut item = definition(vhost);
@@ -95,11 +96,12 @@ async fn describe(call: &Call<'_>, vhosts: &[&Arc<Vhost>]) -> impl Iterator<Item
             &mut item,
             json!({ "tracing": false, "protected_from_deletion": false, "cluster_state": cluster_state }),
         );
-        if call.has_stats() {
+        add_missing_nodes(&mut item, &gathered.missing_nodes);
+        if call.has_stats() && gathered.missing_nodes.is_empty() {
             let own = std::iter::from_fn(|| reports.next_if(|(queue, _)| queue.vhost == vhost.name));
-            let (sum, _) = queues::sum(own.map(|(_, report)| report)).await;
-            extend(&mut item, queues::lengths(&sum));
-            item["message_stats"] = queues::message_stats(&sum);
+            let sum = queues::sum(own.map(|(_, report)| report)).await;
+            extend(&mut item, sum.lengths());
+            item["message_stats"] = queues::message_stats(&sum.counts);
         }
         described.push(item);
         reactor::yield_if_needed().await;

@@ -13,6 +13,7 @@ use broker_messaging::Messaging;
 use broker_messaging::stats::AMQP_1_0_PROTOCOL;
 use broker_messaging::stats::report::{self, ChannelReport, ConnectionReport};
 use broker_metadata::access::audit::{self, Subject};
+use broker_metadata::version::NODE_WIDE_CALLS;
 use broker_metadata::view::Access;
 use broker_operations::Page;
 use broker_operations::connections::{Channel, Close, Closed, Connection, List, Selector, Session};
@@ -40,6 +41,9 @@ struct ListOnShard {
     filter: List,
     first: u64,
     count: usize,
+    /// Whether to continue on the later shards of the node until there are `count` connections.
+    #[serde(default)]
+    includes_later_shards: bool,
 }
 
 /// Closes the selected connections of one shard.
@@ -70,15 +74,21 @@ async fn list(call: &Call, filter: List) -> Reply<Page<Connection>> {
     let after =
         filter.after.as_deref().map(|id| parse_id(id).ok_or_else(|| invalid("The position is invalid.")));
     let (after, mut items, mut missing) = (after.transpose()?, Vec::new(), fenced_nodes(context));
-    for shard in rpc::live_shards(context) {
-        let is_skipped = missing.contains(&shard.node.0) || after.is_some_and(|(last, _)| shard < last);
-        if is_skipped || items.len() == CONNECTIONS_PER_PAGE {
+    // The shards take turns, because each could fill the page. A node of 0.1.0 needs a call to each of them.
+    let includes_later_shards = NODE_WIDE_CALLS.is_open(&context.shard.image());
+    let mut shards = rpc::live_shards(context);
+    shards.retain(|shard| after.is_none_or(|(last, _)| *shard >= last));
+    if includes_later_shards {
+        shards.dedup_by_key(|shard| shard.node);
+    }
+    for shard in shards {
+        if missing.contains(&shard.node.0) || items.len() == CONNECTIONS_PER_PAGE {
             continue;
         }
         let first =
             after.filter(|(last, _)| *last == shard).map_or(0, |(_, number)| number.saturating_add(1));
-        let request =
-            ListOnShard { filter: filter.clone(), first, count: CONNECTIONS_PER_PAGE - items.len() };
+        let count = CONNECTIONS_PER_PAGE - items.len();
+        let request = ListOnShard { filter: filter.clone(), first, count, includes_later_shards };
         if let Ok(Ok(rows)) =
             reactor::timeout(CONNECTIONS_TIMEOUT, operations::call(context, shard, &request)).await
         {
@@ -92,8 +102,9 @@ async fn list(call: &Call, filter: List) -> Reply<Page<Connection>> {
 }
 
 async fn list_on_shard(call: &Call, request: ListOnShard) -> Reply<Vec<Connection>> {
-    let (context, ListOnShard { filter, first: mut next, count }) = (&call.caller.context, request);
-    let (text, mut rows) = (filter.text.unwrap_or_default().to_lowercase(), Vec::new());
+    let (context, ListOnShard { filter, first: mut next, count, includes_later_shards }) =
+        (&call.caller.context, request);
+    let (text, mut rows) = (filter.text.as_deref().unwrap_or_default().to_lowercase(), Vec::new());
     while rows.len() < count
         && let Some(found) = context.connections.describe_from(next)
     {
@@ -111,6 +122,15 @@ async fn list_on_shard(call: &Call, request: ListOnShard) -> Reply<Vec<Connectio
             rows.push(Connection { session: report.map(|report| session(report, is_named)), ..row });
         }
         reactor::yield_if_needed().await;
+    }
+    let here = context.address();
+    for shard in (here.shard.0 + 1..context.mesh.shards()).map(ShardId) {
+        if !includes_later_shards || rows.len() == count {
+            break;
+        }
+        let count = count - rows.len();
+        let request = ListOnShard { filter: filter.clone(), first: 0, count, includes_later_shards: false };
+        rows.extend(operations::call(context, ShardAddress::new(here.node, shard), &request).await?);
     }
     Ok(rows)
 }

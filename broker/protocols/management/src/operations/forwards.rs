@@ -13,7 +13,7 @@ use broker_metadata::view::Access;
 use broker_operations::forwards::{Counts, Forward as Row, List, Status, Transfer, Transferred};
 use broker_operations::{Page, Reference};
 use broker_server::monitor::MONITOR_SHARD;
-use broker_server::operations::{Reply, invalid};
+use broker_server::operations::{Gathered, Reply, invalid};
 
 use super::access::require_known;
 use super::{Call, item_limit, not_found, serve};
@@ -66,7 +66,7 @@ pub(super) async fn temporary_note(call: &Call, user: &str) -> Option<String> {
 
 async fn list(call: &Call, request: List) -> Reply<Page<Row>> {
     let (topology, limit) = (call.messaging.topology(), item_limit(request.limit));
-    let (pauses, missing_nodes) = pauses::gather(&call.caller.context).await;
+    let Gathered { found: pauses, missing_nodes } = pauses::gather(&call.caller.context).await;
     let (mut rows, mut has_more, sees_all) = (BTreeMap::new(), false, call.has(Access::Describe));
     forwards::visit_all(&topology, &mut |forward| {
         let id = forward.id.to_string();
@@ -98,9 +98,11 @@ async fn status(call: &Call, _: Status) -> Reply<Counts> {
         let metrics = forwards::metrics(&messaging);
         (metrics.paused - messaging.context.paused_forwards.count(), metrics.unowned)
     };
-    let (paused, unowned) = call.messaging.on_shard(MONITOR_SHARD, read).await.unwrap_or_default();
-    let (for_targets, _) = pauses::gather(&call.caller.context).await;
-    Ok(Counts { paused: paused + for_targets.len(), unowned })
+    let counts = call.messaging.on_shard(MONITOR_SHARD, read).await;
+    let Gathered { found: for_targets, mut missing_nodes } = pauses::gather(&call.caller.context).await;
+    missing_nodes.extend(counts.is_none().then_some(call.caller.context.address().node.0));
+    let (paused, unowned) = counts.unwrap_or_default();
+    Ok(Counts { paused: paused + for_targets.len(), unowned, missing_nodes: Vec::from_iter(missing_nodes) })
 }
 
 async fn transfer(call: &Call, request: Transfer) -> Reply<Transferred> {

@@ -12,7 +12,6 @@ use wire::kafka::Uuid;
 
 use super::snapshot::{Group, Partition};
 use crate::context::Context;
-use crate::join::join_all;
 use crate::limits::{LAG_BATCH_PARTITIONS, LAG_CALL_TIMEOUT};
 use crate::operations::{self, Caller, Reply};
 use crate::peer::Peer;
@@ -97,15 +96,10 @@ pub(super) async fn find(context: &Rc<Context>, queries: &[Query]) -> (Vec<Optio
     let (mut found, mut is_complete) = (vec![None; queries.len()], true);
     let mut shards = rpc::live_shards(context);
     for (queries, best) in queries.chunks(LAG_BATCH_PARTITIONS).zip(found.chunks_mut(LAG_BATCH_PARTITIONS)) {
-        let request = &FindFetchers { queries: queries.to_vec() };
-        let calls = std::mem::take(&mut shards).into_iter().map(|shard| async move {
+        let (targets, request) = (std::mem::take(&mut shards), FindFetchers { queries: queries.to_vec() });
+        for (shard, reply) in operations::gather(context, targets, &request, LAG_CALL_TIMEOUT).await {
             reactor::yield_if_needed().await;
-            let reply = reactor::timeout(LAG_CALL_TIMEOUT, operations::call(context, shard, request)).await;
-            reactor::yield_if_needed().await;
-            (shard, reply)
-        });
-        for (shard, reply) in join_all(calls).await {
-            let Ok(Ok(fetchers)) = reply else {
+            let Ok(fetchers) = reply else {
                 is_complete = false;
                 continue;
             };

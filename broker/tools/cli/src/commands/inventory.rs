@@ -34,7 +34,9 @@ pub(crate) fn amqp_queues(connection: &mut Connection, request: ListQueues) -> R
 
 /// Searches the MQTT sessions. Callers check `may_list_sessions` first, so that the audit log gets no denial.
 fn find_sessions(connection: &mut Connection, request: &FindSessions) -> Result<FoundSessions, CliError> {
-    operation::call_on(connection, request, "search the MQTT sessions")
+    let found = operation::call_on(connection, request, "search the MQTT sessions")?;
+    operation::note_missing_nodes(found.missing_nodes.iter().copied(), "its MQTT sessions are missing");
+    Ok(found)
 }
 
 /// Names a resource in a sentence, as in `queue 'jobs' in vhost 'acme'`.

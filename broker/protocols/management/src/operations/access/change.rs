@@ -30,7 +30,7 @@ pub(super) async fn apply(call: &Call, request: Change) -> Reply<Outcome> {
     if let AccessChange::Revoke(_, grants) = &change {
         check_granted(call, name, grants).await?;
     }
-    let closed_connections = match change {
+    let connections = match change {
         AccessChange::Disable(_) => Some(known::count_connections(call, name).await),
         _ => None,
     };
@@ -74,12 +74,15 @@ pub(super) async fn apply(call: &Call, request: Change) -> Reply<Outcome> {
     }
     notes.extend(leaves_key.then(|| access_key_note(name)));
     notes.extend(temporary_note);
+    notes.extend(connections.iter().flat_map(|it| &it.missing_nodes).map(|node| {
+        format!("node {node} did not respond, so it may have more connections, and may not have closed them")
+    }));
     let (paused, transferred) =
         (forward_rows(call, &impact.paused).await, forward_rows(call, &impact.transferred).await);
     Ok(Outcome {
         changed: impact.has_changes,
         is_caller: caller.session.principal.user() == Some(name),
-        closed_connections,
+        closed_connections: connections.map(|it| it.found),
         paused,
         paused_count: impact.paused.len(),
         transferred,
@@ -117,12 +120,17 @@ fn parse_change(request: &Change) -> Result<AccessChange, CommandError> {
 /// Fails if the user or the new owner of its forwards is unknown.
 async fn check_names(call: &Call, request: &Change, change: &AccessChange) -> Reply<()> {
     let may_force = matches!(request.change, ChangeKind::Grant | ChangeKind::Disable);
-    if !((may_force && request.force) || known::is_known(call, &request.user).await) {
+    let is_known =
+        if may_force && request.force { Ok(true) } else { known::is_known(call, &request.user).await };
+    if !matches!(is_known, Ok(true)) {
         // Only a caller that may make the change learns that the name is unknown.
         let preview = ChangeAccess { change: change.clone(), transfer_to: None, force: true, dry_run: true };
         return Err(match call.caller.propose(preview).await {
             Err(error) if error.code != ErrorCode::ResourceNotFound => error,
-            _ => known::unknown(call, &request.user, may_force).await,
+            _ => match is_known {
+                Ok(_) => known::unknown(call, &request.user, may_force).await,
+                Err(error) => error,
+            },
         });
     }
     match &request.transfer_to {

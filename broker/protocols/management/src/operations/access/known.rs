@@ -10,7 +10,7 @@ use broker_metadata::view::Access;
 use broker_operations::access::CheckUser;
 use broker_server::context::Context;
 use broker_server::net::connections::ConnectionInfo;
-use broker_server::operations::{Caller, Reply, gather_shards};
+use broker_server::operations::{Caller, Gathered, Reply, gather_shards};
 use broker_server::yielding;
 use serde_derive::{Deserialize, Serialize};
 
@@ -37,13 +37,14 @@ pub(super) async fn check(call: &Call, request: CheckUser) -> Reply<()> {
 
 /// Fails for an unknown name, unless the caller may not learn which users exist.
 pub(in crate::operations) async fn require_known(call: &Call, name: &str, may_force: bool) -> Reply<()> {
-    if !call.has(Access::Describe) || is_known(call, name).await {
+    if !call.has(Access::Describe) || is_known(call, name).await? {
         return Ok(());
     }
     Err(unknown(call, name, may_force).await)
 }
 
-pub(super) async fn is_known(call: &Call, name: &str) -> bool {
+/// Fails if only a node that did not respond may know the name, from a connection.
+pub(super) async fn is_known(call: &Call, name: &str) -> Reply<bool> {
     let user = Examined::new(call, name);
     let image = &user.topology.image;
     if user.has_credentials(call)
@@ -52,7 +53,7 @@ pub(super) async fn is_known(call: &Call, name: &str) -> bool {
         || image.acls().list(Some(&format!("User:{name}"))).next().is_some()
         || image.messaging().mentions_user(name)
     {
-        return true;
+        return Ok(true);
     }
     let mut is_owner = false;
     yielding::for_each(image.scan_forwards(), |forward| {
@@ -60,7 +61,11 @@ pub(super) async fn is_known(call: &Call, name: &str) -> bool {
             forward.is_some_and(|it| image.forward_owner(&it).is_some_and(|owner| owner.user == name));
     })
     .await;
-    is_owner || count_connections(call, name).await > 0
+    if is_owner {
+        return Ok(true);
+    }
+    let connections = count_connections(call, name).await;
+    Ok(connections.found > 0 || connections.complete()? > 0)
 }
 
 /// Returns the error for an unknown name. It suggests another name only to a caller that may list the users.
@@ -92,10 +97,10 @@ pub(super) fn listed_names<'a>(
         .chain(image.grants(None).map(|(user, ..)| user))
 }
 
-/// Counts the connections of a user in all protocols, on the nodes that respond.
-pub(super) async fn count_connections(call: &Call, name: &str) -> usize {
+/// Counts the connections of a user in all protocols.
+pub(super) async fn count_connections(call: &Call, name: &str) -> Gathered<usize> {
     let replies = gather_shards(&call.caller.context, &CountConnections { user: name.to_owned() }).await;
-    replies.into_iter().filter_map(|(_, reply)| reply.ok()).sum()
+    Gathered::of_replies(&call.caller.context, replies).map(|counts| counts.into_iter().sum())
 }
 
 async fn count_on_shard(Caller { context, .. }: Caller, request: CountConnections) -> Reply<usize> {

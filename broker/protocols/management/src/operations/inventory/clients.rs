@@ -1,14 +1,13 @@
 //! The connected clients that have read or written a topic.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use broker_metadata::image::Topic;
 use broker_metadata::view::Access;
 use broker_operations::Reference;
 use broker_operations::inventory::Participant;
 use broker_server::context::Context;
-use broker_server::join::join_all;
-use broker_server::operations::{self, Caller, Reply};
+use broker_server::operations::{self, Caller, Gathered, Reply};
 use broker_server::rpc;
 use serde_derive::{Deserialize, Serialize};
 
@@ -48,8 +47,9 @@ pub(super) struct Clients {
     connections: BTreeMap<Client, usize>,
     /// The number of readers and of writers in `connections`.
     counts: [usize; 2],
-    /// Whether there are more clients, or a shard did not respond.
+    /// Whether there are more clients than are listed.
     pub(super) is_partial: bool,
+    pub(super) missing_nodes: BTreeSet<i32>,
 }
 
 impl Clients {
@@ -89,12 +89,11 @@ pub(super) async fn of_topic(call: &Call, topic: &Topic) -> Clients {
         return clients;
     }
     let request = ListOnShard { topic: topic.name.to_string() };
-    let ask = |shard| reactor::timeout(TOPIC_CLIENTS_TIMEOUT, operations::call(context, shard, &request));
-    for reply in join_all(rpc::live_shards(context).into_iter().map(ask)).await {
-        let Ok(Ok(ShardClients { connections, is_partial })) = reply else {
-            clients.is_partial = true;
-            continue;
-        };
+    let replies =
+        operations::gather(context, rpc::live_shards(context), &request, TOPIC_CLIENTS_TIMEOUT).await;
+    let Gathered { found, missing_nodes } = Gathered::of_replies(context, replies);
+    clients.missing_nodes = missing_nodes;
+    for ShardClients { connections, is_partial } in found {
         clients.is_partial |= is_partial;
         for (client, connections) in connections {
             clients.add(client, connections);

@@ -16,7 +16,7 @@ use broker_operations::flow::{
     self, DescribeNodes, GetOverview, ListEdges, ListSessionEdges, Overview, SessionEdge, SessionEdges,
 };
 use broker_operations::mqtt::ListVhostsOnShard;
-use broker_server::operations::{Reply, gather_shards};
+use broker_server::operations::{Gathered, Reply, gather_shards};
 use broker_server::yielding;
 use futures_util::future::join;
 use wire::kafka::Uuid;
@@ -31,7 +31,13 @@ use crate::pauses::{self, Pauses};
 struct States {
     checked: BTreeMap<ForwardId, &'static str>,
     /// The forwards that their hosts have paused for single targets. They are gathered on first use.
-    pauses: Option<Pauses>,
+    pauses: Option<Gathered<Pauses>>,
+}
+
+impl States {
+    fn missing_nodes(&self) -> Vec<i32> {
+        self.pauses.iter().flat_map(|pauses| &pauses.missing_nodes).copied().collect()
+    }
 }
 
 pub(super) async fn overview(graph: &Graph<'_>, request: GetOverview) -> Reply<Overview> {
@@ -66,7 +72,7 @@ pub(super) async fn overview(graph: &Graph<'_>, request: GetOverview) -> Reply<O
         }
     }
     let truncated = nodes.is_truncated || edges.is_truncated;
-    Ok(Overview { nodes: nodes.items, edges: edges.items, truncated })
+    Ok(Overview { nodes: nodes.items, edges: edges.items, truncated, missing_nodes: states.missing_nodes() })
 }
 
 pub(super) async fn edges(graph: &Graph<'_>, request: ListEdges) -> Reply<flow::Edges> {
@@ -75,7 +81,11 @@ pub(super) async fn edges(graph: &Graph<'_>, request: ListEdges) -> Reply<flow::
         let found = if request.upstream { graph.incoming(node) } else { graph.outgoing(node) };
         add_edges(graph, found, &mut edges, &mut states).await;
     }
-    Ok(flow::Edges { edges: edges.items, truncated: edges.is_truncated })
+    Ok(flow::Edges {
+        edges: edges.items,
+        truncated: edges.is_truncated,
+        missing_nodes: states.missing_nodes(),
+    })
 }
 
 pub(super) async fn nodes(graph: &Graph<'_>, request: DescribeNodes) -> Reply<Vec<Option<flow::Node>>> {
@@ -101,10 +111,10 @@ pub(super) async fn nodes(graph: &Graph<'_>, request: DescribeNodes) -> Reply<Ve
         }
     }
     let queues: Vec<_> = queues.into_values().collect();
-    let (reports, exchanges) = join(gather::queues(messaging, &queues), gather::exchanges(messaging)).await;
+    let (of_queues, exchanges) = join(gather::queues(messaging, &queues), gather::exchanges(messaging)).await;
     let reports: BTreeMap<_, _> = queues
         .iter()
-        .zip(&reports)
+        .zip(&of_queues.found)
         .filter_map(|(queue, report)| Some((queue.id, report.as_ref()?)))
         .collect();
     let rows = nodes.iter().map(|node| {
@@ -114,6 +124,7 @@ pub(super) async fn nodes(graph: &Graph<'_>, request: DescribeNodes) -> Reply<Ve
             let delivered = |id: &Uuid| Some(reports.get(id)?.delivered.rate);
             let total = readers.get(&topic.id).and_then(|ids| ids.iter().map(delivered).sum::<Option<f32>>());
             row.rate_out = total.map(f64::from);
+            row.missing_nodes.extend(of_queues.missing_nodes.iter().filter(|_| total.is_none()));
         } else if let Some(report) = queue_of(node).and_then(|queue| reports.get(&queue.id)) {
             // The input of a queue with `x-source` is measured at its topic.
             if matches!(node, Node::Queue(queue) if !matches!(queue.storage, QueueStorage::Source(_))) {
@@ -121,15 +132,16 @@ pub(super) async fn nodes(graph: &Graph<'_>, request: DescribeNodes) -> Reply<Ve
             }
             row.rate_out = Some(rate(report.delivered));
             row.backlog = Some(report.ready.total + report.unacknowledged.total);
+        } else if queue_of(node).is_some() {
+            row.missing_nodes.extend(&of_queues.missing_nodes);
         } else if let Node::Exchange(vhost, exchange) = node
             && graph.manages(&vhost.name)
         {
-            let counts = exchanges.get(&(vhost.name.to_string(), exchange.name.to_string()));
-            [row.rate_in, row.rate_out] = counts
-                .map(|counts| [counts.published, counts.routed])
-                .unwrap_or_default()
-                .map(rate)
-                .map(Some);
+            let counts = exchanges.found.get(&(vhost.name.to_string(), exchange.name.to_string()));
+            let counts = counts.map(|counts| [counts.published, counts.routed]).unwrap_or_default();
+            [row.rate_in, row.rate_out] =
+                counts.map(|count| exchanges.missing_nodes.is_empty().then(|| rate(count)));
+            row.missing_nodes.extend(&exchanges.missing_nodes);
         }
         Some(row)
     });
@@ -138,9 +150,13 @@ pub(super) async fn nodes(graph: &Graph<'_>, request: DescribeNodes) -> Reply<Ve
 
 pub(super) async fn sessions(graph: &Graph<'_>, request: ListSessionEdges) -> Reply<SessionEdges> {
     let (call, mut vhosts, mut edges) = (graph.call, BTreeSet::new(), Capped::new(item_limit(request.limit)));
+    let mut missing_nodes = Vec::new();
     if graph.topology.image.has_topic(MQTT_SESSIONS_TOPIC) {
-        for (_, reply) in gather_shards(&call.caller.context, &ListVhostsOnShard {}).await {
-            vhosts.extend(reply.unwrap_or_default());
+        let replies = gather_shards(&call.caller.context, &ListVhostsOnShard {}).await;
+        let gathered = Gathered::of_replies(&call.caller.context, replies);
+        missing_nodes.extend(gathered.missing_nodes);
+        for of_shard in gathered.found {
+            vhosts.extend(of_shard);
             reactor::yield_if_needed().await;
         }
     }
@@ -154,8 +170,9 @@ pub(super) async fn sessions(graph: &Graph<'_>, request: ListSessionEdges) -> Re
         }
     })
     .await;
-    let is_whole_cluster = call.has(Access::Describe) && edges.items.len() == vhosts.len();
-    Ok(SessionEdges { edges: edges.items, is_whole_cluster })
+    let is_whole_cluster =
+        call.has(Access::Describe) && edges.items.len() == vhosts.len() && missing_nodes.is_empty();
+    Ok(SessionEdges { edges: edges.items, is_whole_cluster, missing_nodes })
 }
 
 async fn find_all<'a>(graph: &Graph<'a>, references: &'a [Reference]) -> Vec<Option<Node<'a>>> {
@@ -178,9 +195,9 @@ async fn add_edges<'a>(
         };
         if let Some(id) = edge.forward.as_ref().filter(|id| !states.checked.contains_key(id)) {
             if states.pauses.is_none() {
-                states.pauses = Some(pauses::gather(&graph.call.caller.context).await.0);
+                states.pauses = Some(pauses::gather(&graph.call.caller.context).await);
             }
-            let is_paused = states.pauses.as_ref().is_some_and(|it| it.contains_key(&id.to_string()));
+            let is_paused = states.pauses.as_ref().is_some_and(|it| it.found.contains_key(&id.to_string()));
             let state = if is_paused { "paused" } else { state_of(graph, id).await.name() };
             states.checked.insert(id.clone(), state);
         }

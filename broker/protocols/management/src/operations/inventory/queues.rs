@@ -39,19 +39,21 @@ pub(super) async fn list(graph: &Graph<'_>, request: ListQueues) -> Reply<Page<Q
     })
     .await;
     let queues: Vec<_> = first.into_values().collect();
+    let mut missing_nodes = Vec::new();
     let items = if request.names_only {
         yielding::collect(queues.iter().map(|queue| names(graph, queue))).await
     } else {
         let reports = gather::queues(&call.messaging, &queues).await;
         let pauses = pauses::gather_for(&call.caller.context, &reports).await;
-        let rows = queues.iter().zip(&reports).map(|(queue, report)| Queue {
-            figures: Some(figures(graph, queue, report.as_ref(), &pauses)),
+        missing_nodes.extend(&pauses.missing_nodes);
+        let rows = queues.iter().zip(&reports.found).map(|(queue, report)| Queue {
+            figures: Some(figures(graph, queue, report.as_ref(), &pauses.found)),
             ..names(graph, queue)
         });
         yielding::collect(rows).await
     };
     let next = queues.last().filter(|_| has_more).map(|last| format!("{}\0{}", last.vhost, last.name));
-    Ok(Page { items, next, missing_nodes: Vec::new() })
+    Ok(Page { items, next, missing_nodes })
 }
 
 /// Returns the rate of a count per second, rounded to one decimal.

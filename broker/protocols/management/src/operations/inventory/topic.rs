@@ -42,7 +42,7 @@ pub(super) async fn usage(graph: &Graph<'_>, request: DescribeUsage) -> Reply<To
     queues.truncate(limit + 1);
     let (reports, clients) =
         join(gather::queues(&call.messaging, &queues), clients::of_topic(call, topic)).await;
-    yielding::for_each(queues.iter().zip(reports), |(queue, report)| {
+    yielding::for_each(queues.iter().zip(reports.found), |(queue, report)| {
         let detail = report.map(|it| {
             format!("{}, {} ready", clients::pluralize(it.consumers.len(), "consumer"), it.ready.total)
         });
@@ -52,8 +52,10 @@ pub(super) async fn usage(graph: &Graph<'_>, request: DescribeUsage) -> Reply<To
     for (is_writer, client) in clients.participants() {
         if is_writer { &mut writers } else { &mut readers }.push(|| client);
     }
+    let is_truncated = clients.is_partial || readers.is_truncated || writers.is_truncated;
     Ok(TopicUsage {
-        complete: !(clients.is_partial || readers.is_truncated || writers.is_truncated),
+        complete: !is_truncated && clients.missing_nodes.is_empty(),
+        missing_nodes: clients.missing_nodes.union(&reports.missing_nodes).copied().collect(),
         readers: readers.items,
         writers: writers.items,
         dependents: dependents(graph, ListDependents { topic: request.topic.clone(), limit: request.limit })

@@ -18,7 +18,7 @@ use broker_metadata::view::Access;
 use broker_operations::mqtt_rule::{
     self as api, Changed, CreateFromKafka, CreateToKafka, Delete, List, State, Transfer,
 };
-use broker_server::operations::{Caller, Reply, gather_shards, invalid};
+use broker_server::operations::{Caller, Gathered, Reply, gather_shards, invalid, require_all};
 use reactor::resource::ClientKey;
 use serde_derive::{Deserialize, Serialize};
 use wire::amqp::{Exception, ReplyCode};
@@ -124,9 +124,13 @@ async fn list(messaging: &Rc<Messaging>, _: Caller, request: List) -> Reply<Vec<
     vhost.map(|name| find_vhost(&image, name)).transpose().map_err(to_error)?;
     let vhosts = image.messaging().vhosts().filter(|it| vhost.is_none_or(|name| it.name == name));
     let listed: Vec<_> = vhosts.flat_map(|vhost| vhost.rules.values()).collect();
+    let mut silence = None;
     if listed.iter().any(|rule| !rule.is_to_kafka()) {
-        for (_, reports) in gather_shards(&messaging.context, &ListProgress {}).await {
-            for (id, partitions, stalled, lag) in reports.unwrap_or_default() {
+        let replies = gather_shards(&messaging.context, &ListProgress {}).await;
+        let Gathered { found, missing_nodes } = Gathered::of_replies(&messaging.context, replies);
+        silence = require_all(&missing_nodes).err();
+        for reports in found {
+            for (id, partitions, stalled, lag) in reports {
                 let total = totals.entry(id).or_default();
                 total.partitions += partitions;
                 total.stalled += stalled;
@@ -136,7 +140,7 @@ async fn list(messaging: &Rc<Messaging>, _: Caller, request: List) -> Reply<Vec<
     }
     let mut rows = Vec::new();
     for rule in listed {
-        rows.push(row(messaging, rule, totals.remove(&rule.id).unwrap_or_default()));
+        rows.push(row(messaging, rule, totals.remove(&rule.id).unwrap_or_default(), silence.as_ref()));
         reactor::yield_if_needed().await;
     }
     Ok(rows)
@@ -147,7 +151,8 @@ async fn list_progress(messaging: &Rc<Messaging>, _: Caller, _: ListProgress) ->
     Ok(progress.into_iter().map(|(id, it)| (id, it.partitions, it.stalled, it.lag)).collect())
 }
 
-fn row(messaging: &Messaging, rule: &Rule, progress: Progress) -> api::Rule {
+/// Describes a rule. `silence` names the nodes whose partitions `progress` lacks.
+fn row(messaging: &Messaging, rule: &Rule, progress: Progress, silence: Option<&CommandError>) -> api::Rule {
     let image = messaging.context.shard.image();
     let partitions =
         || image.topic_by_id(&Uuid(rule.topic_id)).into_iter().flat_map(|topic| &topic.partitions);
@@ -162,7 +167,10 @@ fn row(messaging: &Messaging, rule: &Rule, progress: Progress) -> api::Rule {
     let missing = partitions().count().saturating_sub(available);
     let (state, reason) = match rules::pause_reason(messaging, Uuid(rule.id)) {
         Some(reason) => (State::Paused, Some(reason)),
-        None if missing > 0 => (State::Stalled, Some(format!("unavailable partitions: {missing}"))),
+        None if missing > 0 => {
+            let cause = silence.filter(|_| !rule.is_to_kafka()).map(|error| format!(". {}", error.message));
+            (State::Stalled, Some(format!("unavailable partitions: {missing}{}", cause.unwrap_or_default())))
+        }
         None if progress.stalled > 0 => (
             State::Stalled,
             Some("a session coordinator is unavailable, or a disk or quota is full".to_owned()),

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use broker_operations::mqtt::{FindSessions, FoundSession, FoundSessions, ListVhostsOnShard};
-use broker_server::operations::{Caller, Reply, gather_shards, invalid};
+use broker_server::operations::{Caller, Gathered, Reply, gather_shards, invalid};
 use serde_derive::{Deserialize, Serialize};
 
 use crate::Mqtt;
@@ -33,9 +33,12 @@ pub(super) struct FoundOnShard {
 pub(super) async fn find(mqtt: &Rc<Mqtt>, caller: Caller, request: FindSessions) -> Reply<FoundSessions> {
     super::check_vhost(mqtt, request.vhost.as_deref())?;
     let (mut sessions, mut coordinators) = (Vec::new(), 0);
+    let mut missing_nodes = Vec::new();
     if mqtt.partition_count() > 0 {
-        for (_, reply) in gather_shards(&caller.context, &FindOnShard(request)).await {
-            let Ok(found) = reply else { continue };
+        let replies = gather_shards(&caller.context, &FindOnShard(request)).await;
+        let gathered = Gathered::of_replies(&caller.context, replies);
+        missing_nodes.extend(gathered.missing_nodes);
+        for found in gathered.found {
             coordinators += found.coordinators;
             sessions.extend(found.sessions);
             keep_best(&mut sessions);
@@ -45,7 +48,9 @@ pub(super) async fn find(mqtt: &Rc<Mqtt>, caller: Caller, request: FindSessions)
     let is_truncated = sessions.len() > FOUND_SESSIONS_MAX;
     sessions.truncate(FOUND_SESSIONS_MAX);
     let is_complete = coordinators >= i64::from(mqtt.partition_count());
-    Ok(FoundSessions { sessions, truncated: is_truncated, complete: is_complete })
+    // A silent node does not matter if it coordinates no sessions.
+    missing_nodes.retain(|_| !is_complete);
+    Ok(FoundSessions { sessions, truncated: is_truncated, complete: is_complete, missing_nodes })
 }
 
 pub(super) async fn find_on_shard(mqtt: &Rc<Mqtt>, _: Caller, request: FindOnShard) -> Reply<FoundOnShard> {

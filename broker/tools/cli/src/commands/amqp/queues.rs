@@ -47,8 +47,9 @@ pub(crate) fn delete(api: &mut Api<'_>, name: &str, if_empty: bool, if_unused: b
 
 pub(crate) fn purge(api: &mut Api<'_>, name: &str, consent: ConfirmArgs) -> Result {
     let target = api.object(&QUEUE, name)?;
-    let backlog = |count: &Value| {
-        format!("{} of {target}", pluralize(count.as_u64().unwrap_or(0) as usize, "ready message"))
+    let backlog = |count: &Value| match count.as_u64() {
+        Some(count) => format!("{} of {target}", pluralize(count as usize, "ready message")),
+        None => format!("an unknown number of ready messages of {target}"),
     };
     if !consent.yes {
         let ready = backlog(&api.get(&target)?["messages_ready"]);
@@ -116,7 +117,8 @@ pub(super) fn dead_letter_route(api: &mut Api<'_>, name: &str) -> Result<Option<
 /// Returns the queue that holds the dead letters of the queue `name`, or `None` if that is a dead-letter queue itself.
 pub(super) fn dead_letter_queue(api: &mut Api<'_>, name: &str) -> Result<Option<String>> {
     let target = api.object(&QUEUE, name)?;
-    let has_consumers = api.get(&target)?["consumers"].as_u64() > Some(0);
+    // A queue that is down has no count, and may have consumers.
+    let has_consumers = api.get(&target)?["consumers"] != 0;
     let route = dead_letter_route(api, name)?.filter(|route| route.iter().all(|queue| queue != name));
     if route.is_none() && !has_consumers {
         return Ok(None);

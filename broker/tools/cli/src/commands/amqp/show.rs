@@ -1,6 +1,9 @@
 //! Prints listings and descriptions, with the fields that [`super::kinds`] defines.
 
+use std::collections::BTreeSet;
+
 use broker_client::error::CliError;
+use broker_client::operation;
 use broker_client::output::{self, note};
 use serde_json::{Value, json};
 
@@ -45,6 +48,7 @@ pub(super) fn list_at(api: &mut Api<'_>, kind: &Kind, target: Target, args: &Lis
 pub(super) fn describe_queue(api: &mut Api<'_>, name: &str, history: &Value) -> Result {
     let target = api.object(&QUEUE, name)?;
     let queue = api.get(&target)?;
+    note_missing_nodes([&queue]);
     let mut description = row(QUEUE.fields(), &queue);
     description["protocol"] = "amqp".into();
     if description["dead_letter_queue"].is_null() {
@@ -90,7 +94,9 @@ fn queue_details(description: &Value) -> String {
 
 pub(super) fn describe_exchange(api: &mut Api<'_>, name: &str) -> Result {
     let target = api.object(&EXCHANGE, name)?;
-    let mut description = row(EXCHANGE.fields(), &api.get(&target)?);
+    let exchange = api.get(&target)?;
+    note_missing_nodes([&exchange]);
+    let mut description = row(EXCHANGE.fields(), &exchange);
     for (key, role) in [("bindings", "source"), ("incoming_bindings", "destination")] {
         add_bindings(api, &mut description, key, target.clone().join(&["bindings", role]))?;
     }
@@ -125,7 +131,7 @@ fn bindings_table(description: &Value, key: &str) -> String {
 fn fetch(api: &mut Api<'_>, kind: &Kind, target: Target, args: &ListArgs) -> Result<Page> {
     let first = args.sort.as_deref().map(|column| sort_field(kind, column)).transpose()?;
     let mut target = target
-        .with("columns", &paths(kind.fields()))
+        .with("columns", &(paths(kind.fields()) + ",missing_nodes"))
         .with("sort", &paths(first.into_iter().chain(&kind.columns[..kind.key_columns])))
         .with_flag("sort_reverse", args.reverse)
         .with("contains", args.text.as_deref().unwrap_or_default());
@@ -135,11 +141,19 @@ fn fetch(api: &mut Api<'_>, kind: &Kind, target: Target, args: &ListArgs) -> Res
     }
     let response = api.get(&target)?;
     let objects = items(response.get("items").unwrap_or(&response));
+    note_missing_nodes(objects);
     Ok(Page {
         rows: objects.iter().map(|object| row(kind.fields(), object)).collect(),
         matching: response["filtered_count"].as_u64().unwrap_or(objects.len() as u64),
         pages: response["page_count"].as_u64().unwrap_or(1),
     })
+}
+
+/// Reports the nodes whose figures some objects lack.
+fn note_missing_nodes<'a>(objects: impl IntoIterator<Item = &'a Value>) {
+    let ids = objects.into_iter().flat_map(|object| items(&object["missing_nodes"]));
+    let nodes: BTreeSet<_> = ids.filter_map(|id| i32::try_from(id.as_i64()?).ok()).collect();
+    operation::note_missing_nodes(nodes, "some details are unknown");
 }
 
 /// Finds a field by its JSON key or its heading.

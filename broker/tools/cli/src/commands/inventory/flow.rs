@@ -44,6 +44,7 @@ struct Flow {
     /// The edges of groups and MQTT sessions, which are not in the metadata.
     client_edges: Vec<Edge>,
     is_truncated: bool,
+    missing_nodes: BTreeSet<i32>,
 }
 
 /// A direction in which edges are followed.
@@ -84,6 +85,10 @@ pub(crate) fn run(args: &FlowArgs) -> Result<(), CliError> {
     if flow.is_truncated && !output::is_json() {
         note("showing only a part; select one with --topic, --queue, --exchange or --vhost");
     }
+    operation::note_missing_nodes(
+        flow.missing_nodes.iter().copied(),
+        "paths, rates and pauses may be missing",
+    );
     flow.print(&sample)
 }
 
@@ -100,6 +105,7 @@ impl Direction {
 impl Flow {
     fn add_session_edges(&mut self, cluster: &mut Cluster) -> Result<(), CliError> {
         let sessions = call(cluster, &ListSessionEdges { limit: None })?;
+        self.missing_nodes.extend(sessions.missing_nodes);
         let edges = sessions.edges.into_iter();
         let mut edges: Vec<_> =
             edges.map(|it| client_edge(Node::new(it.from, None), Node::new(it.to, None), &it.kind)).collect();
@@ -107,8 +113,9 @@ impl Flow {
         if let [edge] = &mut edges[..]
             && sessions.is_whole_cluster
         {
-            let protocols = call(cluster, &traffic::Status {})?.protocols;
-            let mqtt = protocols.iter().find(|rates| rates.protocol == "mqtt");
+            let traffic::Traffic { protocols, missing_nodes } = call(cluster, &traffic::Status {})?;
+            let mqtt = protocols.iter().find(|rates| rates.protocol == "mqtt" && missing_nodes.is_empty());
+            self.missing_nodes.extend(missing_nodes);
             edge.to.rate_in = mqtt.and_then(|rates| rates.messages_out).map(round);
         }
         self.client_edges.extend(edges);
@@ -119,6 +126,7 @@ impl Flow {
     fn add_all(&mut self, cluster: &mut Cluster, vhost: Option<&str>) -> Result<(), CliError> {
         let overview = call(cluster, &GetOverview { vhost: vhost.map(str::to_owned), limit: None })?;
         self.is_truncated |= overview.truncated;
+        self.missing_nodes.extend(&overview.missing_nodes);
         let ids: BTreeSet<_> = overview.nodes.iter().map(id_of).collect();
         let mut of_clients = std::mem::take(&mut self.client_edges);
         of_clients.retain(|edge| {
@@ -156,6 +164,7 @@ impl Flow {
                     let upstream = *direction == Direction::Upstream;
                     let found = call(cluster, &ListEdges { nodes, upstream, limit: None })?;
                     self.is_truncated |= found.truncated;
+                    self.missing_nodes.extend(found.missing_nodes);
                     edges.extend(found.edges);
                 }
                 let adjacent = of_clients.iter().filter(|edge| ids.contains(&id_of(direction.ends(edge).0)));
@@ -195,6 +204,7 @@ impl Flow {
             let described = nodes.iter().zip(call(cluster, &request)?);
             self.nodes.extend(described.filter_map(|(node, described)| Some((id_of(node), described?))));
         }
+        self.missing_nodes.extend(self.nodes.values().flat_map(|node| &node.missing_nodes));
         let names: Vec<_> =
             self.nodes.values().filter(|node| node.kind == "topic").map(|node| node.name.as_str()).collect();
         let mut topics = cluster.metadata(Some(&names), IfMissing::Fail)?.topics;

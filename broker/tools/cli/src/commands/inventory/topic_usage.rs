@@ -16,6 +16,7 @@ pub(crate) fn fetch(connection: &mut Connection, topic: &str) -> Result<TopicUsa
     let request = DescribeUsage { topic: topic.to_owned(), limit: None };
     let mut usage = operation::call_on_if_supported(connection, &request, &purpose(topic))?
         .unwrap_or(TopicUsage { complete: true, ..TopicUsage::default() });
+    operation::note_missing_nodes(usage.missing_nodes.iter().copied(), "its readers and writers are missing");
     let (groups, has_all_groups) = groups::usage();
     usage.complete &= has_all_groups;
     for group in &groups {
