@@ -78,7 +78,9 @@ pub const TIERING_STEPS_MAX: usize = 8;
 /// The pause before a claim or a reconciliation with the bucket is tried again.
 pub const TIERING_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The number of claims that stay in the bucket, so that a node with slightly old metadata finds its latest one.
-pub const CLAIMS_KEPT: usize = 8;
+pub const CLAIMS_KEPT: u64 = 8;
+/// The old claims that are deleted after one new claim, so that a backlog does not delay the next one.
+pub const CLAIMS_PRUNED_MAX: usize = 64;
 /// How often `corelane remote adopt` tries to make the next claim.
 pub const ADOPTION_ATTEMPTS_MAX: usize = 5;
 /// The maximum number of partitions in one response to `corelane remote status`.

@@ -108,10 +108,13 @@ async fn status(Caller { context, session, .. }: Caller, request: Status) -> Rep
     let range = page.last().map(|(last, _)| (first, **last));
     let (mut nodes, mut logs) = (Vec::new(), BTreeMap::new());
     for (ShardAddress { node, shard }, reply) in gather_shards(&context, &ReportShard { range }).await {
+        let has_failed = reply.is_err();
         let report =
             reply.unwrap_or_else(|error| ShardReport { problem: Some(error.message), logs: Vec::new() });
         if shard.0 == 0 {
             nodes.push(Node { node: node.0, problem: report.problem });
+        } else if has_failed && let Some(Node { problem: problem @ None, .. }) = nodes.last_mut() {
+            *problem = report.problem;
         }
         logs.extend(report.logs);
     }
@@ -247,7 +250,7 @@ async fn adopt_with_retries(caller: Caller, Adopt { keep }: Adopt) -> Reply<Adop
 
 async fn adopt(caller: &Caller, on_conflict: OfferState) -> Result<Adopted> {
     let (context, image) = (&caller.context, caller.context.shard.image());
-    let last = claims::list(context, &bucket(context)?).await?.pop();
+    let last = claims::find_last(context, &bucket(context)?).await?;
     if last.is_none() && image.remote().current.values().any(|pointer| !pointer.is_empty()) {
         let text = "The bucket has no claim of this cluster, so it is not the one with the tiered records. Check remote.log.storage.url.";
         return Err(invalid(text).into());

@@ -4,12 +4,16 @@
 //! copies that continue from the same metadata, one finds a foreign claim and is fenced. That alone would let a clone
 //! win while the original is stopped. A node therefore also has to be an *owner*: the metadata must list its
 //! [`NodeIdentity`], which only a running owner or `corelane remote adopt` can add.
+//!
+//! A bucket with versioning keeps a delete marker for each pruned claim, and a listing has to step over those. Listings
+//! therefore start near the latest claim.
 
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_bucket::{Bucket, BucketError, seal, unseal};
+use broker_bucket::limits::LIST_KEYS_MAX;
+use broker_bucket::{Bucket, BucketError, Listed, seal, unseal};
 use broker_config::ids::ShardId;
 use broker_controller::commands::tiering::ChangeOwnership;
 use broker_metadata::records::remote::{ClaimId, NodeIdentity, PartitionKey, RemotePointer};
@@ -24,7 +28,7 @@ use tracing::{info, warn};
 
 use super::{Result, TieringError, bucket, propose};
 use crate::Features;
-use crate::limits::{CLAIMS_KEPT, TIERING_RETRY_DELAY};
+use crate::limits::{CLAIMS_KEPT, CLAIMS_PRUNED_MAX, TIERING_RETRY_DELAY};
 
 /// The format version. A claim has two checksummed parts: this byte with the token, and an archive of the pointers.
 const FORMAT: u8 = 1;
@@ -128,15 +132,11 @@ pub(super) async fn identity(context: &Context) -> Result<NodeIdentity> {
     Ok(NodeIdentity { inode: file.inode, created_ns: file.created_ns, addresses: addresses.collect() })
 }
 
-/// Returns the numbers of the claims in the bucket, in ascending order.
-pub(super) async fn list(context: &Context, bucket: &Bucket) -> Result<Vec<u64>> {
-    let (dir, mut numbers) = (dir(context), Vec::new());
-    let mut page = bucket.list(&dir, None).await?;
-    loop {
-        numbers.extend(page.iter().filter_map(|claim| claim.key.rsplit('/').next()?.parse::<u64>().ok()));
-        let Some(last) = page.get(broker_bucket::limits::LIST_KEYS_MAX - 1) else { return Ok(numbers) };
-        numbers.drain(..numbers.len().saturating_sub(page.len()));
-        page = bucket.list(&dir, Some(&last.key)).await?;
+/// Returns the number of the bucket's last claim, even if the metadata is ahead of it.
+pub(super) async fn find_last(context: &Context, bucket: &Bucket) -> Result<Option<u64>> {
+    match last_from(context, bucket, first_relevant(&state(context))).await? {
+        None => last_from(context, bucket, 0).await,
+        found => Ok(found),
     }
 }
 
@@ -210,21 +210,37 @@ fn check_fence(context: &Context) -> Result<()> {
     state(context).fence.map_or(Ok(()), |reason| Err(TieringError::Fenced(reason.to_string())))
 }
 
-/// Fails unless the bucket's last claim is this cluster's. Returns the numbers of the claims there.
-async fn check_latest(context: &Context, bucket: &Bucket) -> Result<Vec<u64>> {
-    let confirmed = state(context).confirmed_claim;
-    let numbers = list(context, bucket).await?;
-    if let Some(claim) = confirmed.filter(|claim| numbers.last() < Some(&claim.number)) {
+/// Fails unless the bucket's last claim is this cluster's. Returns its number.
+async fn check_latest(context: &Context, bucket: &Bucket) -> Result<Option<u64>> {
+    let remote = state(context);
+    let last = last_from(context, bucket, first_relevant(&remote)).await?;
+    if let Some(claim) = remote.confirmed_claim.filter(|claim| last < Some(claim.number)) {
         return Err(missing(claim));
     }
-    if let Some(&number) = numbers.last().filter(|number| **number >= state(context).adopted_at) {
+    if let Some(number) = last.filter(|number| *number >= state(context).adopted_at) {
         let found = read_id(context, bucket, number).await?;
         if state(context).is_foreign(found) && !is_injected(InjectedBug::ForeignClaimAccepted) {
             // The controller decides, because this shard's image may merely be out of date.
             propose(context, ChangeOwnership::FoundClaim(found)).await?;
         }
     }
-    check_fence(context).map(|()| numbers)
+    check_fence(context).map(|()| last)
+}
+
+/// Returns the number below which no claim can show who owns the bucket.
+fn first_relevant(remote: &RemoteState) -> u64 {
+    remote.confirmed_claim.map_or(remote.adopted_at, |claim| claim.number)
+}
+
+/// Returns the number of the bucket's last claim, unless that is below `first`.
+async fn last_from(context: &Context, bucket: &Bucket, first: u64) -> Result<Option<u64>> {
+    let (mut after, mut last) = (key(context, first.saturating_sub(1)), None);
+    loop {
+        let page = bucket.list(&dir(context), Some(&after)).await?;
+        last = page.iter().rev().find_map(number_of).or(last);
+        let Some(end) = page.get(LIST_KEYS_MAX - 1) else { return Ok(last) };
+        after.clone_from(&end.key);
+    }
 }
 
 /// Fails if the store overwrites an object that is to be created only if it is absent.
@@ -251,15 +267,34 @@ async fn claim(context: &Context, bucket: &Bucket) -> Result<()> {
         Err(error) => return Err(error.into()),
     }
     // Success proves nothing by itself, because a stale copy can create a claim again that was pruned.
-    let numbers = check_latest(context, bucket).await?;
-    if numbers.last() < Some(&claim.number) {
+    if check_latest(context, bucket).await? < Some(claim.number) {
         return Err(missing(claim));
     }
     propose(context, ChangeOwnership::ConfirmClaim(claim)).await?;
-    for &number in numbers.iter().rev().skip(CLAIMS_KEPT) {
-        if bucket.delete(&key(context, number)).await.is_err() {
-            break;
+    if let Err(error) = prune(context, bucket, claim.number).await
+        && context.shard.log_limiter.allows()
+    {
+        warn!(%error, "failed to delete old claims; check that the node may delete objects");
+    }
+    Ok(())
+}
+
+/// Deletes old claims, the oldest first, so that the remaining ones stay consecutive.
+async fn prune(context: &Context, bucket: &Bucket, latest: u64) -> Result<()> {
+    // After failed deletions, the listing has to reach further back, until it starts before the oldest claim.
+    let mut distance = 2 * CLAIMS_KEPT;
+    let page = loop {
+        let after = latest.saturating_sub(distance);
+        let page = bucket.list(&dir(context), Some(&key(context, after))).await?;
+        if after == 0 || page.iter().find_map(number_of) != Some(after + 1) {
+            break page;
         }
+        distance = distance.saturating_mul(2);
+    };
+    let old =
+        page.iter().filter_map(number_of).filter(|number| *number <= latest.saturating_sub(CLAIMS_KEPT));
+    for number in old.take(CLAIMS_PRUNED_MAX) {
+        bucket.delete(&key(context, number)).await?;
     }
     Ok(())
 }
@@ -307,6 +342,10 @@ fn dir(context: &Context) -> String {
 
 fn key(context: &Context, number: u64) -> String {
     format!("{}/{number:020}", dir(context))
+}
+
+fn number_of(claim: &Listed) -> Option<u64> {
+    claim.key.rsplit('/').next()?.parse().ok()
 }
 
 fn no_claim_yet() -> TieringError {
