@@ -1,5 +1,8 @@
 //! Tests of the `broker-bucket` crate: the directory backend, the stored formats, and the handling of credentials.
 
+mod mock;
+mod services;
+
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;

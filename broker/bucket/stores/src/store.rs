@@ -23,10 +23,12 @@ use wire_text::Text;
 
 use crate::buffers::BlockBuffers;
 use crate::directory::{Directory, MARKER};
-use crate::limits::{CA_FILE_BYTES_MAX, ERROR_CHARS_MAX, RETRIES_MAX};
+use crate::limits::{CA_FILE_BYTES_MAX, COPY_POLL_INTERVAL, ERROR_CHARS_MAX, RETRIES_MAX};
 
 /// The property that names a PEM file with additional trusted certificates.
 const CA_LOCATION: &str = "ssl_ca_location";
+/// How the names of S3 directory buckets, and of their access points, end.
+const DIRECTORY_BUCKET_SUFFIXES: [&str; 2] = ["--x-s3", "--xa-s3"];
 const URL_FORMS: &str = "the URL must be s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or \
                          file:///DIRECTORY, without a user or a query";
 
@@ -35,6 +37,10 @@ pub(crate) struct Store {
     store: Box<dyn ObjectStore>,
     prefix: Path,
     directory: Option<Directory>,
+    /// Whether listings are in key order. Those of directories and of S3 directory buckets are not.
+    lists_in_order: bool,
+    /// Whether a copy can still be in progress after its response, as on Azure.
+    copies_in_background: bool,
     buffers: BlockBuffers,
     /// The values to remove from error messages.
     secrets: Vec<String>,
@@ -67,13 +73,29 @@ impl Store {
                 let path = format!("/{prefix}").into();
                 let directory = Some(Directory::new(path, options.state_file.clone(), may_initialize));
                 let store = Box::new(LocalFileSystem::new().with_fsync(true));
-                Ok(Self { store, prefix, buffers: BlockBuffers::new(), directory, secrets: Vec::new() })
+                Ok(Self {
+                    store,
+                    prefix,
+                    directory,
+                    lists_in_order: false,
+                    copies_in_background: false,
+                    buffers: BlockBuffers::new(),
+                    secrets: Vec::new(),
+                })
             }
             "s3" | "gs" | "az" if !bucket.is_empty() && bucket.chars().all(is_bucket_name) => {
                 let secrets = secrets(&options.properties);
                 let store = cloud_store(scheme, bucket, options)
                     .map_err(|message| BucketError::Config(redact(&message, &secrets)))?;
-                Ok(Self { store, prefix, buffers: BlockBuffers::new(), directory: None, secrets })
+                Ok(Self {
+                    store,
+                    prefix,
+                    directory: None,
+                    lists_in_order: !DIRECTORY_BUCKET_SUFFIXES.iter().any(|suffix| bucket.ends_with(suffix)),
+                    copies_in_background: scheme == "az",
+                    buffers: BlockBuffers::new(),
+                    secrets,
+                })
             }
             _ => Err(invalid_url()),
         }
@@ -125,6 +147,9 @@ impl Store {
                 let contents = store.get(&self.path(&from)?).await?.bytes().await?;
                 store.put(path, contents.into()).await?;
             }
+            Request::CopyFrom(from) if self.copies_in_background => {
+                self.copy_and_wait(&self.path(&from)?, path).await?;
+            }
             Request::CopyFrom(from) => store.copy(&self.path(&from)?, path).await?,
             Request::List { after } => response.listed = self.list(path, after).await?,
             Request::ListDirectories => {
@@ -133,6 +158,23 @@ impl Store {
             }
         }
         Ok(response)
+    }
+
+    /// Copies an object, and waits until the copy has the size of the original.
+    ///
+    /// The library does not expose the status of a copy, but Azure keeps the destination empty until it has succeeded.
+    /// A copy that fails later therefore ends in the caller's timeout.
+    async fn copy_and_wait(&self, from: &Path, to: &Path) -> Result<(), Error> {
+        let bytes = self.store.head(from).await?.size;
+        match self.store.copy(from, to).await {
+            // The conflict is with the pending copy of an earlier attempt.
+            Ok(()) | Err(Error::AlreadyExists { .. }) => {}
+            Err(error) => return Err(error),
+        }
+        while self.store.head(to).await?.size != bytes {
+            tokio::time::sleep(COPY_POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     /// Reads each block into its own buffer, which is incomplete if the object is truncated.
@@ -178,8 +220,7 @@ impl Store {
             None => self.store.list(Some(dir)),
         };
         let mut first = BTreeMap::new();
-        // Cloud stores list in key order, but a directory must be read to its end.
-        while (first.len() < LIST_KEYS_MAX || self.directory.is_some())
+        while (first.len() < LIST_KEYS_MAX || !self.lists_in_order)
             && let Some(object) = objects.next().await.transpose()?
         {
             let key = object.location.as_ref().strip_prefix(self.prefix.as_ref());
@@ -272,6 +313,10 @@ fn cloud_store(scheme: &str, bucket: &str, options: &BucketOptions) -> Result<Bo
     macro_rules! build {
         ($builder:ty, $environment_prefix:literal) => {{
             let mut builder = <$builder>::from_env().with_client_options(client).with_retry(retry);
+            // Each call deletes one object, and some compatible stores lack the bulk request. Azure has no such key.
+            if let Ok(key) = "disable_bulk_delete".parse() {
+                builder = builder.with_config(key, "true");
+            }
             // The client options have replaced those from the environment.
             for (name, value) in environment($environment_prefix) {
                 if let Ok(key) = name.parse() {
