@@ -84,6 +84,30 @@ pub fn sleep(duration: Duration) -> Sleep {
     sleep_until(now() + duration)
 }
 
+/// Waits until [`next_tick`].
+pub fn tick(interval: Duration) -> Sleep {
+    sleep_until(next_tick(interval))
+}
+
+/// Returns the time until [`next_tick`], for a periodic task that an event can wake earlier.
+pub fn until_tick(interval: Duration) -> Duration {
+    let now = now();
+    tick_after(now, interval).since(now)
+}
+
+/// Returns when the next round of a periodic task is due: `interval` from now, rounded down to a whole second of the
+/// clock, or to a multiple of a shorter interval.
+///
+/// The periodic tasks of an idle reactor therefore share one wake-up, which costs far more than their checks.
+pub fn next_tick(interval: Duration) -> Instant {
+    tick_after(now(), interval)
+}
+
+fn tick_after(now: Instant, interval: Duration) -> Instant {
+    let step_ns = (interval.min(Duration::from_secs(1)).as_nanos() as u64).max(1);
+    Instant((now + interval).0 / step_ns * step_ns)
+}
+
 /// Waits until `deadline`. Completes immediately if it has already passed.
 pub fn sleep_until(deadline: Instant) -> Sleep {
     Sleep { deadline, timer: None, not_send: PhantomData }
@@ -146,4 +170,19 @@ pub async fn timeout<F: Future>(duration: Duration, future: F) -> Result<F::Outp
         timer.as_mut().poll(context).map(|()| Err(Elapsed))
     })
     .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn periodic_tasks_meet_on_the_same_instants_without_drifting() {
+        let next_ms = |now_ms: u64, interval_ms| {
+            tick_after(Instant(now_ms * 1_000_000), Duration::from_millis(interval_ms)).0 / 1_000_000
+        };
+        assert_eq!([next_ms(6_760, 250), next_ms(6_003, 1_000), next_ms(2_700, 5_000)], [7_000; 3]);
+        assert_eq!([next_ms(7_001, 250), next_ms(7_001, 1_000), next_ms(7_001, 0)], [7_250, 8_000, 7_001]);
+        assert!(tick_after(Instant(1), Duration::MAX) > Instant(u64::MAX / 2));
+    }
 }

@@ -215,7 +215,13 @@ impl ScrubTask {
         while !self.store.is_closed() {
             match self.store.scrubber.config.get().map_or(Duration::MAX, &remaining) {
                 Duration::ZERO => return Ok(()),
-                remaining => sleep_unless_closed(&self.store, remaining.min(HOUSEKEEPING_INTERVAL)).await,
+                remaining => {
+                    sleep_unless_closed(
+                        &self.store,
+                        remaining.min(reactor::until_tick(HOUSEKEEPING_INTERVAL)),
+                    )
+                    .await;
+                }
             }
         }
         Err(Closed)

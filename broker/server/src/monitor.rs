@@ -100,15 +100,15 @@ async fn scan_partitions(context: Rc<Context>) {
         let pause = ACTIVITY_INTERVAL + PARTITION_SCAN_PAUSE * scan.sizes.len() as u32;
         dead_letters.publish(&context, &scan).await;
         context.monitor.scan.replace(Arc::new(scan));
-        reactor::sleep(pause).await;
+        reactor::tick(pause).await;
     }
 }
 
 async fn watch_cluster(context: Rc<Context>) {
     let (mut local, mut watcher) = (LocalReporter::default(), ClusterWatcher::default());
-    let mut sampled_at = reactor::now();
+    let mut sample_at = reactor::next_tick(ACTIVITY_INTERVAL);
     loop {
-        let is_sample_due = sampled_at.elapsed() >= ACTIVITY_INTERVAL;
+        let is_sample_due = reactor::now() >= sample_at;
         let own = reactor::timeout(NODE_REPORT_TIMEOUT, local.report(&context, is_sample_due)).await;
         context.monitor.node.replace(own.ok().flatten());
         let sampling = async { if is_sample_due { traffic::message_rates(&context).await } else { None } };
@@ -122,7 +122,7 @@ async fn watch_cluster(context: Rc<Context>) {
         }
         let facts = watcher.facts(&context.shard.image(), quorum.as_ref()).await;
         if is_sample_due {
-            sampled_at = reactor::now();
+            sample_at = reactor::next_tick(ACTIVITY_INTERVAL);
             watcher.record_history(message_rates);
             watcher.log_drift(&context, &facts);
         }
@@ -132,7 +132,7 @@ async fn watch_cluster(context: Rc<Context>) {
             history: Arc::clone(&watcher.history),
             attention: context.monitor.attention.summary(),
         })));
-        reactor::sleep(HEALTH_CHECK_INTERVAL).await;
+        reactor::tick(HEALTH_CHECK_INTERVAL).await;
     }
 }
 

@@ -59,7 +59,7 @@ pub(crate) async fn run(inner: Rc<StoreInner>) {
         if closed {
             return;
         }
-        sleep_unless_closed(&inner, PROGRESS_FILE_INTERVAL).await;
+        sleep_unless_closed(&inner, reactor::until_tick(PROGRESS_FILE_INTERVAL)).await;
     }
 }
 

@@ -174,7 +174,7 @@ pub(super) async fn for_each_queue(features: &Features, mut visit: impl AsyncFnM
 
 /// Waits between two passes over the queues, in proportion to the length of the pass that has just ended.
 pub async fn pause(pass_started_at: Instant) {
-    reactor::sleep((pass_started_at.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+    reactor::tick((pass_started_at.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
 }
 
 #[cfg(test)]

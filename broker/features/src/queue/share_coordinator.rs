@@ -40,7 +40,8 @@ pub(crate) async fn run_maintenance(context: Rc<Context>) {
         if coordinators.leaders.all().is_empty() {
             coordinators.wait_for_load().await;
         } else {
-            let _ = reactor::timeout(MAINTENANCE_INTERVAL, coordinators.wait_for_load()).await;
+            let _ = reactor::timeout(reactor::until_tick(MAINTENANCE_INTERVAL), coordinators.wait_for_load())
+                .await;
         }
         request_loads(&context).await;
         let _ = reactor::timeout(STEP_TIMEOUT, sweep(&context)).await;

@@ -34,7 +34,7 @@ pub(super) fn apply(context: &Context) {
 async fn run(context: Rc<Context>) {
     let shards = || (0..context.mesh.shards()).map(ShardId);
     loop {
-        reactor::sleep(STORED_SHARE_INTERVAL).await;
+        reactor::tick(STORED_SHARE_INTERVAL).await;
         let sizes = join_all(shards().map(|shard| context.on_shard_uncounted(shard, stored_bytes))).await;
         let Ok(sizes) = sizes.into_iter().collect::<Result<Vec<u64>, _>>() else { return };
         if context.stopping.has_begun() {

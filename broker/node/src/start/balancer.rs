@@ -46,7 +46,7 @@ async fn run(features: Rc<Features>) {
             reactor::timeout(LOAD_SAMPLE_TIMEOUT, sampling).await
         else {
             policy.forget_samples();
-            reactor::sleep(LOAD_SAMPLE_INTERVAL).await;
+            reactor::tick(LOAD_SAMPLE_INTERVAL).await;
             continue;
         };
         let intervals: Vec<_> =
@@ -77,11 +77,18 @@ async fn sample(
         Some(counters) => counters,
         None => read_counters(features).await?,
     };
+    // Without a profile, the sample ends at the nearest tick, at which the shards wake up anyway.
+    let until_tick = reactor::until_tick(interval);
+    let pause = match (profiled.is_empty(), until_tick < interval / 2) {
+        (true, true) => until_tick + interval,
+        (true, false) => until_tick,
+        (false, _) => interval,
+    };
     let measurements = profiled.into_iter().map(|shard| async move {
         let measure = move |owner| sampling::measure_partitions(owner, interval);
         Some((shard, features.on_shard_uncounted(shard, measure).await.ok()?))
     });
-    let ((), activities) = join(reactor::sleep(interval), join_all(measurements)).await;
+    let ((), activities) = join(reactor::sleep(pause), join_all(measurements)).await;
     let after = read_counters(features).await?;
     Some(Sample { before, after, activities: activities.into_iter().flatten().collect() })
 }

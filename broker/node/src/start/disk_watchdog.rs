@@ -37,7 +37,7 @@ impl Heartbeat {
     pub(super) async fn run(self) {
         loop {
             self.0.store(0, Ordering::Relaxed);
-            reactor::sleep(DISK_CHECK_INTERVAL).await;
+            reactor::tick(DISK_CHECK_INTERVAL).await;
         }
     }
 }
@@ -86,7 +86,7 @@ async fn watch(context: Rc<Context>, disk: Arc<Disk>) {
     let timeout = Duration::from_millis(context.config.store.disk_timeout_ms);
     let (mut commits, mut stalled_for) = (0, Duration::ZERO);
     while disk.failure().is_none() {
-        reactor::sleep(DISK_CHECK_INTERVAL).await;
+        reactor::tick(DISK_CHECK_INTERVAL).await;
         let before = std::mem::replace(&mut commits, shard.store.stats().commits.commits);
         let is_stalled = before == commits && (is_probing.get() || shard.store.has_commit_in_flight());
         // Count checks rather than elapsed time, so that a paused process does not blame its disks.

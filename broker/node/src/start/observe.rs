@@ -36,7 +36,7 @@ pub(super) async fn serve_snapshots(
 /// [`STALL_LOG_INTERVAL`].
 pub(super) async fn log_stalls(context: Rc<Context>) {
     loop {
-        reactor::sleep(STALL_LOG_INTERVAL).await;
+        reactor::tick(STALL_LOG_INTERVAL).await;
         let longest = reactor::take_longest_poll().filter(|(_, duration)| *duration >= STALL_LOG_THRESHOLD);
         if let Some((task, duration)) = longest {
             let ms = duration.as_secs_f64() * 1e3;

@@ -21,7 +21,8 @@ pub(super) async fn run(context: Rc<Context>) {
         let round_start = reactor::now();
         while round_start.elapsed() < interval {
             let remaining = interval.saturating_sub(round_start.elapsed());
-            reactor::sleep(remaining.min(limits::PRODUCER_EXPIRY_PRESSURE_INTERVAL)).await;
+            reactor::sleep(remaining.min(reactor::until_tick(limits::PRODUCER_EXPIRY_PRESSURE_INTERVAL)))
+                .await;
             clock.sample(ages);
             let stats = context.shard.store.stats();
             if stats.producer_bytes > stats.producer_bytes_max / limits::PRODUCER_EXPIRY_PRESSURE_DIVISOR {

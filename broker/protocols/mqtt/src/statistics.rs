@@ -43,7 +43,7 @@ impl MqttConnection {
     async fn send_changed_statistics(self: Rc<Self>) {
         let mut previous = self.statistics().await;
         loop {
-            reactor::sleep(STATISTICS_INTERVAL).await;
+            reactor::tick(STATISTICS_INTERVAL).await;
             let values = self.statistics().await;
             let watched = self.background.statistics.items();
             for ((name, value), previous) in TOPICS.into_iter().zip(values).zip(&mut previous) {

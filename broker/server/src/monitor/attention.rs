@@ -62,7 +62,7 @@ pub(super) async fn watch(context: Rc<Context>) {
     loop {
         let after_ms = context.attention_after_ms();
         let interval = Duration::from_millis(after_ms as u64 / 3);
-        reactor::sleep(interval.clamp(HEALTH_CHECK_INTERVAL, ACTIVITY_INTERVAL)).await;
+        reactor::tick(interval.clamp(HEALTH_CHECK_INTERVAL, ACTIVITY_INTERVAL)).await;
         let own = reactor::timeout(ACTIVITY_INTERVAL, report_node(&context, &mut disks, after_ms)).await;
         context.monitor.attention.node.replace(own.ok().flatten());
         let missing_nodes = fetch_reports(&context, &mut reports).await;

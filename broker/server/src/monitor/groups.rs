@@ -86,7 +86,7 @@ pub(super) fn spawn(context: &Rc<Context>) {
 async fn watch_groups(context: Rc<Context>) {
     let mut pause = LAG_INTERVAL;
     loop {
-        reactor::sleep(pause).await;
+        reactor::tick(pause).await;
         let (started, mut pass) = (reactor::now(), Pass::new(&context));
         for runtime in context.groups.all() {
             let mut last: Option<Str> = None;

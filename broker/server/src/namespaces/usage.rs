@@ -126,7 +126,7 @@ pub(super) async fn run(context: Rc<Context>) {
             // This fails only while the node is stopping.
             let _ = context.on_shard_uncounted(shard, publish).await;
         }
-        reactor::sleep(pause.clamp(NAMESPACE_USAGE_INTERVAL, NAMESPACE_USAGE_INTERVAL_MAX)).await;
+        reactor::tick(pause.clamp(NAMESPACE_USAGE_INTERVAL, NAMESPACE_USAGE_INTERVAL_MAX)).await;
     }
 }
 

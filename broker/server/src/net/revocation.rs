@@ -45,7 +45,7 @@ pub async fn run(context: Rc<Context>) {
             context.connections.close_where(&is_revoked, &on_closed).await;
         } else if keys.is_some() {
             let changed = shard.wait_for_image(shard.image_version() + 1);
-            let _ = reactor::timeout(CERTIFICATE_RELOAD_INTERVAL / 2, changed).await;
+            let _ = reactor::timeout(reactor::until_tick(CERTIFICATE_RELOAD_INTERVAL / 2), changed).await;
         } else {
             shard.wait_for_image(shard.image_version() + 1).await;
         }

@@ -17,7 +17,7 @@ use crate::net::connections::Activity;
 pub async fn run(context: Rc<Context>, idle_max: Duration) {
     let interval = (idle_max / 2).clamp(limits::IDLE_SWEEP_MIN, limits::IDLE_SWEEP_MAX);
     loop {
-        reactor::sleep(interval).await;
+        reactor::tick(interval).await;
         let shard = &context.shard;
         let on_closed = |activity: &Activity, reason: CloseReason, idle_for: Duration| {
             shard.metrics.record_close(reason);

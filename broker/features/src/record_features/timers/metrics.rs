@@ -76,7 +76,7 @@ async fn measure(features: Rc<Features>) {
             reactor::yield_if_needed().await;
         }
         features.timers.gauges.replace(Arc::new(topics));
-        reactor::sleep((started_at.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+        reactor::tick((started_at.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
     }
 }
 

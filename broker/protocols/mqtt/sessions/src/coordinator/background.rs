@@ -17,7 +17,7 @@ impl SessionCoordinator {
     pub(super) async fn run_ticks(&self) -> Option<()> {
         loop {
             for _ in 0..TICKS_PER_REVIEW {
-                reactor::sleep(TICK_INTERVAL).await;
+                reactor::tick(TICK_INTERVAL).await;
                 self.step(|state| self.tick(state)).await?;
                 while !self.step(State::expire).await? {}
                 self.check_space();
