@@ -180,6 +180,21 @@ pub const ANNOUNCED_ADDRESS_DELAY: Duration = Duration::from_millis(500);
 pub const HANDSHAKES_MAX: usize = 256;
 /// The maximum number of concurrent inter-node handshakes from one address.
 pub const HANDSHAKES_PER_ADDRESS_MAX: usize = 32;
+/// The maximum number of concurrent handshakes in which a node connects its shards to another node. Three nodes behind
+/// one address stay below [`HANDSHAKES_PER_ADDRESS_MAX`].
+pub const DIALS_PER_NODE_MAX: u64 = 8;
+/// How often such a handshake is attempted if the peer closes the connection during it.
+pub const HANDSHAKE_ATTEMPTS_MAX: u32 = 4;
+/// The number of replication streams per lane that a node gives sockets of their own. The others share trunks.
+pub const STREAM_SOCKETS_PER_LANE: Knob = Knob::new("STREAM_SOCKETS_PER_LANE", 2, 0..2);
+/// The most that a tunnel sends before the others on its trunk get a turn.
+pub const TUNNEL_CHUNK_BYTES: Knob = Knob::new("TUNNEL_CHUNK_BYTES", 64 << 10, 1_000..20_000);
+/// The bytes that a tunnel may have sent but its receiver has not read. This takes the place of socket buffers.
+pub const TUNNEL_WINDOW_BYTES: Knob = Knob::new("TUNNEL_WINDOW_BYTES", 1 << 20, 20_000..200_000);
+/// The number of chunks that are queued for a trunk's socket. Further tunnels wait for their turn.
+pub const TRUNK_CHUNKS_MAX: Knob = Knob::new("TRUNK_CHUNKS_MAX", 16, 1..4);
+/// How long the accepting end of a trunk waits for something to send before it answers a frame with an empty one.
+pub const TRUNK_ACKNOWLEDGEMENT_DELAY: Duration = Duration::from_millis(250);
 /// The maximum size of an inter-node handshake message.
 pub const HANDSHAKE_BYTES_MAX: usize = 64 << 10;
 /// The maximum size of a frame between nodes. A metadata snapshot is sent as a single frame.

@@ -5,7 +5,7 @@
 //! different slots, on the least loaded shards.
 //!
 //! A follower takes the slot of its leader where it can, because every pair of shards that replicate to each other
-//! needs a connection.
+//! needs a stream.
 
 use std::collections::BTreeMap;
 

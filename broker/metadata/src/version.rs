@@ -43,9 +43,15 @@ pub const USER_INCARNATIONS: Gate = Gate {
     is_used_by: |record| matches!(record, Record::Access(it) if matches!(**it, AccessRecord::Deleted { .. })),
 };
 
+/// The messages that keep the traffic between two nodes linear in their shards: trunks, and calls that the receiving
+/// node passes on to other shards.
+pub const NODE_WIDE_CALLS: Gate =
+    Gate { version: 28, feature: "Sharing connections between shards", is_used_by: |_| false };
+
 /// The features that are newer than [`OLDEST`].
 const GATES: &[Gate] = &[
     USER_INCARNATIONS,
+    NODE_WIDE_CALLS,
     #[cfg(any(test, feature = "test-support"))]
     Gate {
         version: NEXT,
@@ -73,6 +79,11 @@ impl MetadataImage {
     /// Returns the gate of a feature that `record` uses, if the cluster has not reached its version.
     pub fn closed_gate(&self, record: &Record) -> Option<&'static Gate> {
         GATES.iter().find(|gate| !gate.is_open(self) && (gate.is_used_by)(record))
+    }
+
+    /// Returns the number of lanes between this node and `node`, which is the smaller of their shard counts.
+    pub fn lanes_to(&self, node: NodeId) -> u32 {
+        self.shards().min(self.node(node).map_or(1, |node| node.shards)).max(1)
     }
 
     /// Returns the first node id at or above `node` that is not reserved as a broker id for another node's

@@ -152,3 +152,17 @@ mod tests {
         assert!(page.contains(&connections), "docs/reference/memory.md lacks {connections:?}");
     }
 }
+
+/// The number of shards up to which a mesh channel holds exactly [`MESH_CALLS_MAX`] calls.
+const MESH_SHARDS_UNSCALED: usize = 8;
+
+/// Returns the capacity of the channel that takes the calls of all shards to one.
+pub fn shared_calls_max(shards: u32) -> usize {
+    MESH_CALLS_MAX.count() * (shards as usize).div_ceil(MESH_SHARDS_UNSCALED)
+}
+
+/// Returns the capacity of the channel that takes the appends of one shard to another. A channel reserves its memory,
+/// and there can be one for each pair of shards, so they get shorter as a node gets larger.
+pub fn produce_calls_max(shards: u32) -> usize {
+    MESH_CALLS_MAX.count().div_ceil((shards as usize).div_ceil(MESH_SHARDS_UNSCALED))
+}

@@ -24,7 +24,7 @@ impl HostedReplica {
 /// Tracks compaction progress for the lifetime of the shard.
 pub(crate) async fn run(manager: Rc<ReplicaManager>) {
     loop {
-        reactor::sleep(COMPACTION_REPORT_INTERVAL).await;
+        reactor::tick(COMPACTION_REPORT_INTERVAL).await;
         let (mut advanced, mut last, mut budget) =
             (Vec::new(), Bound::Unbounded, YieldBudget::every(PARTITIONS_PER_YIELD));
         loop {

@@ -11,8 +11,7 @@ use std::rc::Rc;
 
 use async_channel::Receiver;
 use broker_controller::cluster::messages::ConnectionKind;
-use broker_controller::cluster::{InboundConnection, frame};
-use broker_security::transport::Transport;
+use broker_controller::cluster::{InboundConnection, PeerStream, frame};
 use broker_shard::limits::VISIBILITY_TIMEOUT;
 use broker_shard::partition::{Partition, Role};
 use broker_shard::shard::Shard;
@@ -20,7 +19,7 @@ use bytes::Bytes;
 use futures_util::future::{Either, select};
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::sync::Notify;
-use reactor::{Priority, Shutdown, Task, YieldBudget};
+use reactor::{Priority, Task, YieldBudget};
 use storage::types::{LeaderEpoch, LogId, Offset, ProducerId};
 use storage::{Append, AppendSource, Purpose, StageError, StorageError};
 use tracing::warn;
@@ -28,6 +27,7 @@ use wire::kafka::record_batch::Batches;
 
 use crate::limits::{
     COMPACTION_REPORT_INTERVAL, IMAGE_WAIT_TIMEOUT, PARTITIONS_PER_YIELD, PEER_FRAME_BYTES_MAX,
+    STREAM_RESPONSE_TIMEOUT,
 };
 use crate::protocol::{FollowerFrame, Item, LeaderFrame, ReplicaRequest, ReplicaResponse};
 use crate::{HostedReplica, ReplicaManager, truncated_records};
@@ -35,7 +35,7 @@ use crate::{HostedReplica, ReplicaManager, truncated_records};
 /// One incoming replication stream.
 struct FollowerStream {
     manager: Rc<ReplicaManager>,
-    connection: Rc<Transport>,
+    connection: Rc<PeerStream>,
     id: u64,
     /// The pending responses of each frame that has been read but not completed. The leader's window bounds
     /// their number.
@@ -214,13 +214,21 @@ fn receives_forwarded_records(shard: &Shard, partition: &Partition) -> bool {
 /// Serves the incoming connections of this shard. A new connection from a peer shard replaces the previous
 /// one of the same kind.
 pub(crate) async fn accept(manager: Rc<ReplicaManager>, inbound: Receiver<InboundConnection>) {
-    let mut newest: BTreeMap<_, std::rc::Weak<Transport>> = BTreeMap::new();
-    while let Ok(InboundConnection { from, stream, kind }) = inbound.recv().await {
-        let connection = Rc::new(Transport::attach(stream));
+    let mut newest: BTreeMap<_, std::rc::Weak<PeerStream>> = BTreeMap::new();
+    while let Ok(connection) = inbound.recv().await {
+        let (from, stream, kind) = match connection {
+            InboundConnection::Stream { from, stream, kind } => (from, stream, kind),
+            InboundConnection::Trunk(trunk) => {
+                let timeout = manager.timeouts.configured.scale(STREAM_RESPONSE_TIMEOUT);
+                reactor::spawn(Priority::Latency, "trunk", trunk.run(timeout)).detach();
+                continue;
+            }
+        };
+        let connection = Rc::new(PeerStream::attach(stream));
         if let Some(before) =
             newest.insert((from, kind), Rc::downgrade(&connection)).and_then(|before| before.upgrade())
         {
-            let _ = before.socket().shutdown(Shutdown::Both);
+            before.close();
         }
         if kind == ConnectionKind::Rpc {
             reactor::spawn(Priority::Latency, "calls-serve", Rc::clone(&manager).serve_rpcs(connection))
@@ -264,7 +272,7 @@ impl FollowerStream {
         };
         loop {
             let (LeaderFrame { image_version: version, items }, mut body) =
-                frame::receive_with_progress(&self.connection, PEER_FRAME_BYTES_MAX, on_progress).await?;
+                frame::receive_with_progress(&*self.connection, PEER_FRAME_BYTES_MAX, on_progress).await?;
             if items.iter().any(|item| matches!(item.body, ReplicaRequest::Open(_))) {
                 let _ =
                     reactor::timeout(IMAGE_WAIT_TIMEOUT, self.manager.shard.wait_for_image(version)).await;
@@ -505,7 +513,7 @@ impl FollowerStream {
     async fn report_periodically(&self) {
         loop {
             self.report_write_fault();
-            reactor::sleep(COMPACTION_REPORT_INTERVAL).await;
+            reactor::tick(COMPACTION_REPORT_INTERVAL).await;
             self.report_corrupt_replicas().await;
             let (mut from, mut budget) = (LogId(0), YieldBudget::every(PARTITIONS_PER_YIELD));
             loop {
@@ -542,7 +550,7 @@ impl FollowerStream {
             }
             if !self.confirmed.borrow().is_empty() && !is_injected(InjectedBug::ConfirmsOnlyAfterSync) {
                 frame::send(
-                    &self.connection,
+                    &*self.connection,
                     &FollowerFrame { completed_frames: 0, items: self.confirmed.take() },
                     Vec::new(),
                 )
@@ -562,7 +570,7 @@ impl FollowerStream {
                 && !is_next_done
             {
                 outgoing.items.append(&mut self.confirmed.borrow_mut());
-                frame::send(&self.connection, &std::mem::take(&mut outgoing), Vec::new()).await?;
+                frame::send(&*self.connection, &std::mem::take(&mut outgoing), Vec::new()).await?;
             }
             let Some(next) = self.frames.borrow_mut().pop_front() else {
                 self.has_frame.notified().await;

@@ -13,9 +13,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use broker_config::ids::ShardAddress;
-use broker_controller::cluster::frame;
-use broker_controller::cluster::messages;
-use broker_security::transport::Transport;
+use broker_controller::cluster::messages::ConnectionKind;
+use broker_controller::cluster::{PeerStream, frame};
 use futures_util::future::select;
 use indexmap::IndexSet;
 use reactor::injected_bugs::{InjectedBug, is_injected};
@@ -182,7 +181,7 @@ impl LeaderStream {
         self.followers.borrow().get(&log).cloned()
     }
 
-    async fn send_loop(&self, manager: &ReplicaManager, connection: &Transport) -> io::Result<()> {
+    async fn send_loop(&self, manager: &ReplicaManager, connection: &PeerStream) -> io::Result<()> {
         loop {
             let has_capacity = self.in_flight_bytes.get() < STREAM_WINDOW_BYTES.count();
             if !has_capacity || (self.ready.borrow().is_empty() && !self.may_send_cold()) {
@@ -262,7 +261,7 @@ impl LeaderStream {
         }
     }
 
-    async fn receive_loop(&self, manager: &ReplicaManager, connection: &Transport) -> io::Result<()> {
+    async fn receive_loop(&self, manager: &ReplicaManager, connection: &PeerStream) -> io::Result<()> {
         loop {
             let (FollowerFrame { completed_frames, items }, _) =
                 frame::receive(connection, PEER_FRAME_BYTES_MAX).await?;
@@ -327,12 +326,7 @@ async fn maintain_stream(manager: Rc<ReplicaManager>, stream: Rc<LeaderStream>, 
         {
             stream.last_down.set(Some(reactor::now()));
         }
-        if let Some(connection) = if is_live {
-            manager.cluster.dial(manager.shard.index, peer, messages::ConnectionKind::Replication).await
-        } else {
-            None
-        } {
-            let connection = Transport::attach(connection);
+        if is_live && let Some(connection) = manager.dial(peer, ConnectionKind::Replication).await {
             stream.open_since.set(Some(reactor::now()));
             stream.is_reachable.set(true);
             stream.opened.notify_all();

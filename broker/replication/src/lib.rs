@@ -1,7 +1,7 @@
 //! Partition replication on one shard: pushes the partitions that it leads to their followers, and appends
 //! those that it follows. The safety rules are in [`broker_consensus::isr`].
 //!
-//! Each leader shard has one connection, a *stream*, to each shard that follows it. The leader sends a
+//! Each leader shard has one *stream* to each shard that follows it. The leader sends a
 //! commit's batches as soon as the commit is sealed, so all disks write in parallel. An idle partition costs
 //! nothing.
 //!
@@ -48,12 +48,13 @@ use broker_config::BrokerConfig;
 use broker_config::cluster_timeouts::ClusterTimeouts;
 use broker_config::ids::{NodeId, ShardAddress};
 use broker_controller::ControlClient;
-use broker_controller::cluster::messages::ClusterRequest;
-use broker_controller::cluster::{self, InboundConnection};
+use broker_controller::cluster::messages::{ClusterRequest, ConnectionKind, Dial, StatusSample};
+use broker_controller::cluster::{self, InboundConnection, PeerStream};
 use broker_controller::commands::alter_partitions::LeaderRequest;
 use broker_metadata::image::{MetadataImage, Topic};
 use broker_metadata::partition as described;
 use broker_metadata::topic_name;
+use broker_metadata::version::NODE_WIDE_CALLS;
 use broker_shard::leader_status::{ChangedLogs, CorruptLogs};
 use broker_shard::partition::{Leadership, Partition, Role};
 use broker_shard::shard::Shard;
@@ -66,7 +67,7 @@ use storage::types::{LeaderEpoch, LogId, Offset, Timestamp};
 use crate::limits::{
     CORRUPT_GROUPS_FAILOVER_TIMEOUT, ELECTION_ABSTAIN_DURATION, ISR_CHECK_INTERVAL, METADATA_CHECK_INTERVAL,
     METADATA_LEASE_DURATION, PARTITIONS_PER_CHANGE, PARTITIONS_PER_YIELD, REASSIGNMENT_THROTTLE_MAX,
-    REBUILD_SOURCE_REPLICAS_MIN, STEP_DOWN_BACKOFF_MAX, WAITING_LEADERS_PER_CHECK,
+    REBUILD_SOURCE_REPLICAS_MIN, STATUS_AGE_MAX, STEP_DOWN_BACKOFF_MAX, WAITING_LEADERS_PER_CHECK,
 };
 use leader_state::LeaderState;
 pub use leader_state::preparation::HandoverHook;
@@ -313,10 +314,12 @@ impl ReplicaManager {
     /// any node had at the previous check.
     async fn renew_config_lease(self: Rc<Self>) {
         let (mut newest, mut stale_gauge, mut probe) = (u64::MAX, None, CommitProbe::default());
+        let mut age_max = Duration::ZERO;
         loop {
             self.exchange_disk_latency(&mut probe);
-            let (checked_at, checked_at_ms) = (reactor::now(), reactor::wall_clock_ms());
-            let Some(status) = self.cluster.status().await else { return };
+            let Some(sample) = self.cluster.sample_status(age_max).await else { return };
+            let StatusSample { status, checked_at, checked_at_ms } = &*sample;
+            let checked_at = *checked_at;
             let is_current = status.is_stable && self.shard.image().version() >= newest;
             if is_current {
                 self.routing_lease.renew(checked_at);
@@ -333,14 +336,16 @@ impl ReplicaManager {
                 self.send_election_reports();
             }
             self.shard.store.age_clock().set_cluster_lag(status.clock_skew_ms.saturating_neg());
-            self.update_isolation(&status).await;
+            self.update_isolation(status).await;
             self.check_write_faults().await;
             drop(std::mem::replace(
                 &mut stale_gauge,
                 (!self.is_metadata_current()).then(|| self.shard.metrics.metadata_stale.enter()),
             ));
             newest = status.nodes.iter().map(|node| node.applied_version).max().unwrap_or(0);
-            let _ = reactor::timeout(METADATA_CHECK_INTERVAL, self.status_wakeup.notified()).await;
+            let pause = reactor::until_tick(METADATA_CHECK_INTERVAL);
+            let is_urgent = reactor::timeout(pause, self.status_wakeup.notified()).await.is_ok();
+            age_max = if is_urgent { Duration::ZERO } else { STATUS_AGE_MAX };
         }
     }
 
@@ -383,6 +388,13 @@ impl ReplicaManager {
     fn throttle_allows(&self) -> bool {
         reactor::now() >= self.throttled_until.get()
             || self.shard.dynamic_settings().network.leader_throttled_rate.is_none()
+    }
+
+    /// Opens a stream to a shard of another node. Returns `None` on failure.
+    async fn dial(&self, to: ShardAddress, kind: ConnectionKind) -> Option<PeerStream> {
+        let lanes =
+            self.shard.with_image(|image| NODE_WIDE_CALLS.is_open(image).then(|| image.lanes_to(to.node)));
+        self.cluster.dial(Dial { from: self.shard.index, to, kind, lanes }).await
     }
 
     /// Returns the client of the cluster reactor.

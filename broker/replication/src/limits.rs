@@ -14,6 +14,9 @@ use reactor::Knob;
 pub const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How often a shard confirms that its metadata is current.
 pub const METADATA_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// How old a published status may be for that check. Two consecutive checks then see the cluster at most two intervals
+/// apart, which the expiry of a fenced node's routing lease assumes.
+pub const STATUS_AGE_MAX: Duration = Duration::from_millis(150);
 /// How long after a confirmation a shard may delete records or route messages based on its metadata. It is
 /// long enough for a compaction pass to outlast an election.
 pub const METADATA_LEASE_DURATION: Duration = Duration::from_secs(3);
@@ -43,7 +46,7 @@ pub const STREAM_COLD_WINDOW_DIVISOR: usize = 8;
 pub const STREAM_RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a follower waits for its leader's metadata image version before it rejects the leader's request.
 pub const IMAGE_WAIT_TIMEOUT: Duration = Duration::from_millis(100);
-/// How long a replication stream without followers stays connected. Moves leave such streams behind.
+/// How long a connection stays open without RPCs, or a replication stream without followers, as after a move.
 pub const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a follower whose healthy session has ended, as in a move, still counts as following.
 pub const SESSION_RESUME_TIMEOUT: Duration = Duration::from_millis(500);

@@ -1,6 +1,7 @@
 //! RPCs between this shard and the shards of other nodes (see [`broker_shard::rpc`]).
 //!
-//! There is one connection per peer shard, opened on first use. Many requests can be in flight, and responses
+//! A shard connects to the shard with its own index on each other node, which passes on requests for other shards. The
+//! connection opens on first use, and closes when it is idle. Many requests can be in flight, and responses
 //! arrive in any order. A request may be lost, or be served after its caller has given up. The server sends
 //! heartbeats while it receives a request or owes a response, and the caller drops the connection if they stop.
 //!
@@ -15,17 +16,17 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use broker_config::ids::{ShardAddress, ShardId};
-use broker_controller::cluster::frame;
 use broker_controller::cluster::messages::ConnectionKind;
-use broker_security::transport::Transport;
+use broker_controller::cluster::{PeerStream, frame};
+use broker_metadata::version::NODE_WIDE_CALLS;
 use broker_shard::rpc::{ShardRequest, ShardResponse};
 use futures_channel::oneshot;
-use futures_util::future::select;
+use futures_util::future::{Either, select};
 use reactor::Priority;
 use reactor::sync::{Notify, Queue};
 
 use crate::ReplicaManager;
-use crate::limits::PEER_FRAME_BYTES_MAX;
+use crate::limits::{PEER_FRAME_BYTES_MAX, STREAM_IDLE_TIMEOUT};
 
 /// The limit on requests in flight per connection, and on requests that a shard serves concurrently. Further
 /// requests fail without a result.
@@ -33,7 +34,7 @@ const RPCS_IN_FLIGHT_MAX: usize = 4_096;
 /// The maximum number of requests or responses per frame. Each is typically 100 bytes, and below a megabyte
 /// unless it carries a record batch.
 const RPCS_PER_FRAME: usize = 16;
-/// The size of record batches from which a frame takes no further request.
+/// The size of record batches or encoded messages from which a frame takes no further request or response.
 const FRAME_BATCH_BYTES: usize = 1 << 20;
 /// The interval between heartbeats while a response is owed.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
@@ -50,7 +51,7 @@ pub(crate) struct RpcState {
     outgoing: RefCell<BTreeMap<ShardAddress, Rc<OutgoingChannel>>>,
     /// The peers whose last connection failed or ended.
     unreachable: RefCell<BTreeSet<ShardAddress>>,
-    incoming: Queue<(u64, ShardRequest, RelayTarget, Responder)>,
+    incoming: Queue<IncomingRpc>,
     in_service: Rc<Cell<usize>>,
 }
 
@@ -58,6 +59,34 @@ struct OutgoingChannel {
     unsent: Queue<RequestEnvelope>,
     in_flight: RefCell<BTreeMap<u64, oneshot::Sender<ShardResponse>>>,
     has_in_flight: Notify,
+}
+
+/// The nodes through which a request may travel.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Route {
+    /// A third node relays the request if its target is unreachable.
+    Any,
+    /// The request goes to its target's node. A relay uses this, so that no request circles.
+    Direct,
+}
+
+/// A request from another node, which must get a response.
+pub struct IncomingRpc {
+    /// The caller's image version.
+    pub version: u64,
+    /// The request.
+    pub request: ShardRequest,
+    /// The shard that must serve the request, if it is not the receiving one. It may be on a third node.
+    pub target: Option<ShardAddress>,
+    /// Sends the response.
+    pub responder: Responder,
+}
+
+/// Why a caller has closed its connection.
+#[derive(PartialEq, Eq)]
+enum Closure {
+    Idle,
+    Failed,
 }
 
 /// Sends the response to one incoming request.
@@ -98,25 +127,27 @@ impl Responder {
 }
 
 impl ReplicaManager {
-    /// Sends a request to a shard of another node, which serves it once it has this shard's image version.
-    pub async fn call(self: &Rc<Self>, to: ShardAddress, call: ShardRequest) -> ShardResponse {
-        let version = self.shard.image_version();
-        let Some(relay) = self.choose_relay(to) else { return self.send_rpc(to, version, call, None).await };
-        self.channel_to(to);
+    /// Sends a request to a shard of another node, which serves it once it has the image with `version`. Call this on
+    /// the shard whose lane serves `to`.
+    pub async fn call(
+        self: &Rc<Self>,
+        to: ShardAddress,
+        version: u64,
+        call: ShardRequest,
+        route: Route,
+    ) -> ShardResponse {
+        let is_passed_on = self.shard.with_image(|image| NODE_WIDE_CALLS.is_open(image));
+        let entry = if is_passed_on { ShardAddress::new(to.node, self.shard.index) } else { to };
+        let Some(relay) = self.choose_relay(entry).filter(|_| route == Route::Any) else {
+            return self.send_rpc(entry, version, call, (entry != to).then_some(to)).await;
+        };
+        self.channel_to(entry);
         self.send_rpc(relay, version, call, Some(to)).await
     }
 
-    /// Returns the next request from another node, with the caller's image version. Every request must get a
-    /// response.
-    pub async fn next_rpc(self: &Rc<Self>) -> Option<(u64, ShardRequest, Responder)> {
-        loop {
-            let (version, call, relay_to, responder) = self.rpc.incoming.pop().await?;
-            let Some(to) = relay_to else { return Some((version, call, responder)) };
-            let manager = Rc::clone(self);
-            let relay = async move { responder.respond(manager.send_rpc(to, version, call, None).await) };
-            reactor::spawn(Priority::Latency, "call", relay).detach();
-            reactor::yield_if_needed().await;
-        }
+    /// Returns the next request from another node.
+    pub async fn next_rpc(&self) -> Option<IncomingRpc> {
+        self.rpc.incoming.pop().await
     }
 
     /// Picks a relay if `to` is unreachable. The choice is random, because the relay may be partitioned too
@@ -125,7 +156,8 @@ impl ReplicaManager {
         let image = self.rpc.unreachable.borrow().contains(&to).then(|| self.shard.image())?;
         let others =
             image.nodes().filter(|node| !node.is_fenced && ![to.node, image.local_node()].contains(&node.id));
-        others.map(|node| ShardAddress::new(node.id, ShardId(0))).min_by_key(|_| reactor::random_u64())
+        let node = others.min_by_key(|_| reactor::random_u64())?.id;
+        Some(ShardAddress::new(node, ShardId(self.shard.index.0 % image.lanes_to(node))))
     }
 
     async fn send_rpc(
@@ -170,7 +202,7 @@ impl ReplicaManager {
     }
 
     /// Serves an incoming RPC connection until it ends.
-    pub(crate) async fn serve_rpcs(self: Rc<Self>, connection: Rc<Transport>) {
+    pub(crate) async fn serve_rpcs(self: Rc<Self>, connection: Rc<PeerStream>) {
         let (queue, RpcState { incoming, in_service, .. }) = (Rc::new(ResponseQueue::default()), &self.rpc);
         let on_progress = || {
             queue.is_receiving.set(true);
@@ -179,26 +211,23 @@ impl ReplicaManager {
         let receive = async {
             while queue.outstanding.get() <= RPCS_IN_FLIGHT_MAX
                 && let Ok((requests, _)) = frame::receive_with_progress::<Vec<RequestEnvelope>>(
-                    &connection,
+                    &*connection,
                     PEER_FRAME_BYTES_MAX,
                     on_progress,
                 )
                 .await
             {
-                for (id, version, call, relay_to) in requests.into_iter().take(RPCS_PER_FRAME) {
+                for (id, version, request, target) in requests.into_iter().take(RPCS_PER_FRAME) {
                     queue.outstanding.set(queue.outstanding.get() + 1);
-                    let next = (
-                        version,
-                        call,
-                        relay_to,
-                        Responder { id, queue: Rc::clone(&queue), in_service: Rc::clone(in_service) },
-                    );
+                    let responder =
+                        Responder { id, queue: Rc::clone(&queue), in_service: Rc::clone(in_service) };
+                    let next = IncomingRpc { version, request, target, responder };
                     let accepted = if in_service.replace(in_service.get() + 1) < RPCS_IN_FLIGHT_MAX {
                         incoming.try_push(next)
                     } else {
                         Err(next)
                     };
-                    accepted.unwrap_or_else(|(.., responder)| responder.respond(ShardResponse::Retry));
+                    accepted.unwrap_or_else(|rejected| rejected.responder.respond(ShardResponse::Retry));
                 }
                 queue.changed.notify_all();
                 reactor::yield_if_needed().await;
@@ -209,7 +238,7 @@ impl ReplicaManager {
 
     async fn run_channel(self: Rc<Self>, to: ShardAddress, channel: Rc<OutgoingChannel>) {
         let timeout = self.timeouts.configured.scale(HEARTBEAT_TIMEOUT);
-        let mut dial = pin!(self.cluster.dial(self.shard.index, to, ConnectionKind::Rpc));
+        let mut dial = pin!(self.dial(to, ConnectionKind::Rpc));
         // Let the callers retry through a relay, but do not abandon a slow dial: the next would be no faster.
         let stream = loop {
             if let Ok(stream) = reactor::timeout(timeout, dial.as_mut()).await {
@@ -218,9 +247,10 @@ impl ReplicaManager {
             self.rpc.unreachable.borrow_mut().insert(to);
             channel.fail_requests();
         };
-        if let Some(stream) = stream {
+        let mut closure = Closure::Failed;
+        if let Some(connection) = stream {
             self.rpc.unreachable.borrow_mut().remove(&to);
-            let (connection, heard) = (Transport::attach(stream), Cell::new(false));
+            let heard = Cell::new(false);
             let receive = async {
                 let on_progress = || heard.set(true);
                 while let Ok((responses, _)) = frame::receive_with_progress::<Vec<(u64, ShardResponse)>>(
@@ -238,14 +268,16 @@ impl ReplicaManager {
                     reactor::yield_if_needed().await;
                 }
             };
-            select(
-                select(pin!(receive), pin!(channel.send_all(&connection))),
-                pin!(channel.wait_for_timeout(&heard, timeout)),
-            )
-            .await;
+            let (receive, send) = (pin!(receive), pin!(channel.send_all(&connection)));
+            let watch = pin!(channel.watch(&heard, timeout));
+            if let Either::Right((reason, _)) = select(select(receive, send), watch).await {
+                closure = reason;
+            }
         }
         self.rpc.outgoing.borrow_mut().remove(&to);
-        self.rpc.unreachable.borrow_mut().insert(to);
+        if closure == Closure::Failed {
+            self.rpc.unreachable.borrow_mut().insert(to);
+        }
     }
 }
 
@@ -256,7 +288,7 @@ impl OutgoingChannel {
         self.in_flight.take();
     }
 
-    async fn send_all(&self, connection: &Transport) -> io::Result<()> {
+    async fn send_all(&self, connection: &PeerStream) -> io::Result<()> {
         while let Some(first) = self.unsent.pop().await {
             let (mut batch_bytes, mut requests) = (first.2.batch_bytes(), vec![first]);
             while requests.len() < RPCS_PER_FRAME
@@ -272,23 +304,28 @@ impl OutgoingChannel {
         Ok(())
     }
 
-    /// Returns once a response has been outstanding for `timeout` without `heard` being set.
-    async fn wait_for_timeout(&self, heard: &Cell<bool>, timeout: Duration) {
+    /// Returns once a response has been outstanding for `timeout` without `heard` being set, or no request for
+    /// [`STREAM_IDLE_TIMEOUT`].
+    async fn watch(&self, heard: &Cell<bool>, timeout: Duration) -> Closure {
         loop {
             while self.in_flight.borrow().is_empty() {
-                self.has_in_flight.notified().await;
+                let is_idle =
+                    reactor::timeout(STREAM_IDLE_TIMEOUT, self.has_in_flight.notified()).await.is_err();
+                if is_idle && self.in_flight.borrow().is_empty() {
+                    return Closure::Idle;
+                }
             }
             heard.set(false);
             reactor::sleep(timeout).await;
             if !heard.get() {
-                return;
+                return Closure::Failed;
             }
         }
     }
 }
 
 impl ResponseQueue {
-    async fn send_all(&self, connection: &Transport) -> io::Result<()> {
+    async fn send_all(&self, connection: &PeerStream) -> io::Result<()> {
         loop {
             while !self.is_receiving.take() && self.outstanding.get() == 0 {
                 self.changed.notified().await;
@@ -299,7 +336,13 @@ impl ResponseQueue {
                 }
             };
             let _ = reactor::timeout(HEARTBEAT_INTERVAL, has_unsent).await;
-            let count = self.unsent.borrow().len().min(RPCS_PER_FRAME);
+            let mut bytes = 0;
+            let has_room = |(_, response): &&(u64, ShardResponse)| {
+                let before = bytes;
+                bytes += response.encoded_bytes();
+                before < FRAME_BATCH_BYTES
+            };
+            let count = self.unsent.borrow().iter().take(RPCS_PER_FRAME).take_while(has_room).count();
             let responses: Vec<_> = self.unsent.borrow_mut().drain(..count).collect();
             self.outstanding.set(self.outstanding.get() - count);
             frame::send(connection, &responses, Vec::new()).await?;

@@ -8,8 +8,8 @@
 //! The channels are short, and senders that find one full are queued fairly by client. A single call does not
 //! wait behind thousands of calls from another client.
 //!
-//! A sender creates its channel with its first call, because there are shards² possible channels and many
-//! are never used.
+//! In a [`pairwise`] mesh, a target that is slow to serve one sender delays no other. It has shards² possible channels,
+//! so a sender creates its channel with its first call. In a [`shared`] mesh, all senders use one channel per target.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
@@ -25,12 +25,19 @@ use reactor::{Priority, SchedulingGroup, sync};
 #[derive(Debug)]
 pub struct MeshEnd<C> {
     shard: ShardId,
-    /// The number of calls that a channel holds.
-    capacity: usize,
-    /// Hands the receiver of a new channel to its target, indexed by target shard.
-    connectors: Arc<[Sender<Receiver<C>>]>,
+    /// Indexed by target shard.
+    connectors: Arc<[Connector<C>]>,
     /// The new channels from other shards.
     acceptor: Receiver<Receiver<C>>,
+}
+
+/// Gives a sender its channel to one target.
+#[derive(Debug)]
+enum Connector<C> {
+    /// Creates a channel for `capacity` calls, and hands its receiver to the target.
+    Pairwise { acceptor: Sender<Receiver<C>>, capacity: usize },
+    /// The channel of all senders.
+    Shared(Sender<C>),
 }
 
 /// A shard's mesh endpoint on its own thread, with fair queuing in front of the outgoing channels.
@@ -61,18 +68,27 @@ struct BacklogEntry<'a, C>(&'a Backlog<C>, QueueTicket);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ShardGone;
 
-/// Creates a full mesh over `shards` shards, with channels that hold `capacity` calls each. Returns the
-/// endpoints in shard order.
-pub fn mesh<C: Send>(shards: u32, capacity: usize) -> Vec<MeshEnd<C>> {
-    let (connectors, acceptors): (Vec<_>, Vec<_>) =
-        (0..shards).map(|_| async_channel::bounded(shards as usize)).unzip();
-    let connectors: Arc<[_]> = connectors.into();
-    let end = |(index, acceptor)| MeshEnd {
-        shard: ShardId(index),
-        capacity,
-        connectors: Arc::clone(&connectors),
-        acceptor,
-    };
+/// Creates a mesh with a channel for each pair of shards, which holds `capacity` calls. Returns the endpoints in shard
+/// order.
+pub fn pairwise<C: Send>(shards: u32, capacity: usize) -> Vec<MeshEnd<C>> {
+    create(shards, |acceptor| Connector::Pairwise { acceptor, capacity })
+}
+
+/// Like [`pairwise`], with one channel for each target.
+pub fn shared<C: Send>(shards: u32, capacity: usize) -> Vec<MeshEnd<C>> {
+    create(shards, |acceptor| {
+        let (channel, receiver) = async_channel::bounded(capacity);
+        assert!(acceptor.try_send(receiver).is_ok(), "a new acceptor has room");
+        Connector::Shared(channel)
+    })
+}
+
+fn create<C>(shards: u32, connector: impl Fn(Sender<Receiver<C>>) -> Connector<C>) -> Vec<MeshEnd<C>> {
+    // Each shard connects only once, and a bounded channel would reserve room for all of them.
+    let (senders, acceptors): (Vec<_>, Vec<_>) = (0..shards).map(|_| async_channel::unbounded()).unzip();
+    let connectors: Arc<[_]> = senders.into_iter().map(connector).collect();
+    let end =
+        |(index, acceptor)| MeshEnd { shard: ShardId(index), connectors: Arc::clone(&connectors), acceptor };
     (0..shards).zip(acceptors).map(end).collect()
 }
 
@@ -121,8 +137,7 @@ impl<C: Send + 'static> Mesh<C> {
         queued.await.map_err(|_| ShardGone)
     }
 
-    /// Waits for the next shard that calls this one, and returns its channel. Each channel should be served by
-    /// its own task.
+    /// Waits for the next incoming channel, which should be served by its own task. Returns `None` if no more can come.
     pub async fn accept(&self) -> Option<Receiver<C>> {
         let calls = self.end.acceptor.recv().await.ok()?;
         self.incoming.borrow_mut().push(calls.clone());
@@ -135,10 +150,15 @@ impl<C: Send + 'static> Mesh<C> {
     }
 
     fn connect(&self, target: ShardId) -> Outgoing<C> {
-        let (channel, receiver) = async_channel::bounded(self.end.capacity);
-        // There is room for a channel from every shard. If the target has stopped, the receiver is dropped,
-        // which closes the channel.
-        let _ = self.end.connectors[target.index()].try_send(receiver);
+        let channel = match &self.end.connectors[target.index()] {
+            Connector::Shared(channel) => channel.clone(),
+            Connector::Pairwise { acceptor, capacity } => {
+                let (channel, receiver) = async_channel::bounded(*capacity);
+                // If the target has stopped, the receiver is dropped, which closes the channel.
+                let _ = acceptor.try_send(receiver);
+                channel
+            }
+        };
         Outgoing {
             channel,
             backlog: Rc::new(Backlog { queue: RefCell::default(), is_draining: Cell::new(false) }),
@@ -186,7 +206,9 @@ mod tests {
     use super::*;
 
     fn run<Fut: Future<Output = ()> + 'static>(shards: u32, test: impl FnOnce(Vec<Mesh<u32>>) -> Fut) {
-        reactor::Builder::new("test").run(|| test(mesh(shards, 2).iter().map(Mesh::new).collect())).unwrap();
+        reactor::Builder::new("test")
+            .run(|| test(pairwise(shards, 2).iter().map(Mesh::new).collect()))
+            .unwrap();
     }
 
     #[test]
@@ -200,6 +222,22 @@ mod tests {
             assert_eq!(ends[2].queued_calls(), 3);
             assert_eq!([&first, &first, &second].map(|calls| calls.try_recv().unwrap()), [7, 9, 8]);
         });
+    }
+
+    #[test]
+    fn shared_mesh_has_one_channel_per_target() {
+        let test = || async {
+            let mut ends: Vec<Mesh<u32>> = shared(3, 4).iter().map(Mesh::new).collect();
+            for (from, call) in [(0, 7), (1, 8), (0, 9)] {
+                ends[from].send(ShardId(2), call).await.unwrap();
+            }
+            let calls = ends[2].accept().await.unwrap();
+            assert!(ends[2].accept().await.is_none());
+            assert_eq!([(); 3].map(|()| calls.try_recv().unwrap()), [7, 8, 9]);
+            drop((calls, ends.pop()));
+            assert_eq!(ends[0].send(ShardId(2), 1).await, Err(ShardGone));
+        };
+        reactor::Builder::new("test").run(test).unwrap();
     }
 
     #[test]
@@ -224,7 +262,7 @@ mod tests {
     #[test]
     fn backlog_is_drained_fairly_between_clients() {
         let test = || async {
-            let ends = mesh::<u16>(2, 2);
+            let ends = pairwise::<u16>(2, 2);
             let sender = Rc::new(Mesh::new(&ends[0]));
             let (backlog_len, started) = (200, Rc::new(std::cell::Cell::new(0)));
             for (number, address) in std::iter::repeat_n(1, backlog_len).chain([2]).enumerate() {

@@ -29,6 +29,7 @@ pub enum ShardRequest {
     /// The archive of a request to a service that is defined in a higher crate.
     Service(ServiceId, Bytes),
     Backlogs(BacklogRequest),
+    FanOut(Box<FanOutRequest>),
 }
 
 /// The response to a [`ShardRequest`].
@@ -50,6 +51,8 @@ pub enum ShardResponse {
     /// The archive of a service's response.
     Service(Bytes),
     Backlogs(Box<ReportMessage>),
+    /// The archive of each shard's response, in the order of the request. It is empty if there is none.
+    FanOut(Vec<Bytes>),
 }
 
 /// Identifies the layer of the broker that serves a request.
@@ -95,6 +98,15 @@ pub struct NodeReportRequest;
 #[derive(Archive, Serialize, Deserialize, Debug)]
 pub struct BacklogRequest;
 
+/// Requests to several shards of the receiving node. This needs cluster version 28.
+#[derive(Archive, Serialize, Deserialize, Debug)]
+pub struct FanOutRequest {
+    /// How long the node waits for its shards.
+    pub timeout_ms: u32,
+    /// The indexes of shards, and the archive of the [`ShardRequest`] that each of them gets.
+    pub calls: Vec<(Vec<u32>, Bytes)>,
+}
+
 /// Appends a batch of an idempotent producer unless the partition has it, and waits until it is committed.
 #[derive(Archive, Serialize, Deserialize, Debug)]
 pub struct TransferRequest {
@@ -113,6 +125,18 @@ impl ShardRequest {
         match self {
             Self::Transfer(request) => request.batch.len(),
             Self::Operation(OperationRequest(bytes)) | Self::Service(_, bytes) => bytes.len(),
+            Self::FanOut(request) => request.calls.iter().map(|(_, archive)| archive.len()).sum(),
+            _ => 0,
+        }
+    }
+}
+
+impl ShardResponse {
+    /// Returns the size of the encoded responses that this carries.
+    pub fn encoded_bytes(&self) -> usize {
+        match self {
+            Self::Operation(bytes) | Self::Service(bytes) => bytes.len(),
+            Self::FanOut(archives) => archives.iter().map(Bytes::len).sum(),
             _ => 0,
         }
     }

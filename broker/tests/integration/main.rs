@@ -36,6 +36,7 @@ mod metrics;
 mod moved_queues;
 mod mqtt;
 mod namespaces;
+mod peer_sockets;
 mod ports;
 mod protocol;
 mod queues;

@@ -13,7 +13,7 @@ use std::time::Duration;
 use async_channel::{Receiver, Sender};
 use broker_config::cluster::NODES_MAX;
 use broker_config::cluster_timeouts::ClusterTimeouts;
-use broker_config::ids::{NodeId, ShardAddress};
+use broker_config::ids::NodeId;
 use broker_consensus::quorum::{self, Index, LogPosition, Member, Message, Raft, Term, TimedRaft};
 use broker_metadata::records::registration::{DiskProgress, Registrations};
 use broker_security::transport::Transport;
@@ -168,6 +168,7 @@ impl QuorumDriver {
             }
             if reactor::now() >= due {
                 self.tick();
+                self.client.publish_status(|| self.status());
             }
             reactor::yield_if_needed().await;
         }
@@ -219,9 +220,7 @@ impl QuorumDriver {
             ClusterRequest::AdmitPeer { stream, listener, has_magic } => {
                 self.links.admit(Transport::attach(stream), listener, has_magic);
             }
-            ClusterRequest::Dial { from, to: ShardAddress { node, shard }, kind, reply } => {
-                self.links.dial(from, node, shard, kind, reply);
-            }
+            ClusterRequest::Dial(dial, reply) => self.links.dial(dial, reply),
             ClusterRequest::ElectionReports(reports) => {
                 self.send_to_controller(PeerMessage::ElectionReports(reports));
             }

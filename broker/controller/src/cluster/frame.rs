@@ -26,8 +26,29 @@ const READ_CHUNK_BYTES: usize = 32 << 10;
 /// The interval between progress callbacks, longer than a typical replication frame takes.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
+/// What frames travel over.
+#[allow(async_fn_in_trait, reason = "the futures never leave their reactor")]
+pub trait ByteStream {
+    /// Sends all parts, in order.
+    async fn send_all(&self, parts: Vec<Bytes>) -> io::Result<()>;
+
+    /// Appends at least `count` bytes to `buffer`, and no more than its spare capacity.
+    async fn receive_at_least(&self, buffer: BytesMut, count: usize) -> io::Result<BytesMut>;
+}
+
+impl ByteStream for Transport {
+    async fn send_all(&self, parts: Vec<Bytes>) -> io::Result<()> {
+        self.send(parts).await
+    }
+
+    async fn receive_at_least(&self, buffer: BytesMut, count: usize) -> io::Result<BytesMut> {
+        let (received, buffer) = self.recv_into(buffer, count).await;
+        if received? < count { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(buffer) }
+    }
+}
+
 /// Sends one frame.
-pub async fn send<T>(stream: &Transport, head: &T, mut body: Vec<Bytes>) -> io::Result<()>
+pub async fn send<T>(stream: &impl ByteStream, head: &T, mut body: Vec<Bytes>) -> io::Result<()>
 where
     T: for<'a> Serialize<HighSerializer<AlignedVec, ArenaHandle<'a>, Error>>,
 {
@@ -39,14 +60,14 @@ where
     prefix.extend(wire::checksum::crc32c_append(wire::checksum::crc32c(&prefix), &head).to_le_bytes());
     prefix.extend_from_slice(&head);
     body.insert(0, prefix.into());
-    stream.send(body).await
+    stream.send_all(body).await
 }
 
 /// Receives the next frame, which may be at most `bytes_max` bytes long.
 ///
 /// # Errors
 /// Returns `InvalidData` for a malformed or oversized frame. The connection is unusable after any error.
-pub async fn receive<T>(stream: &Transport, bytes_max: usize) -> io::Result<(T, Bytes)>
+pub async fn receive<T>(stream: &impl ByteStream, bytes_max: usize) -> io::Result<(T, Bytes)>
 where
     T: Archive,
     T::Archived: for<'a> CheckBytes<HighValidator<'a, Error>> + Deserialize<T, HighDeserializer<Error>>,
@@ -56,7 +77,7 @@ where
 
 /// Like [`receive`], but calls `on_progress` periodically while a slow frame is arriving.
 pub async fn receive_with_progress<T>(
-    stream: &Transport,
+    stream: &impl ByteStream,
     bytes_max: usize,
     on_progress: impl Fn(),
 ) -> io::Result<(T, Bytes)>
@@ -76,11 +97,7 @@ where
     let mut last_progress = reactor::now();
     loop {
         let wanted = (total - body.len()).min(READ_CHUNK_BYTES);
-        let received;
-        (received, body) = stream.recv_into(body, wanted).await;
-        if received? < wanted {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
+        body = stream.receive_at_least(body, wanted).await?;
         if body.len() == total {
             break;
         }
@@ -98,9 +115,8 @@ where
     Ok((rkyv::from_bytes::<T, Error>(&head).map_err(malformed)?, body))
 }
 
-pub(super) async fn read_exact(stream: &Transport, count: usize) -> io::Result<Bytes> {
-    let (received, bytes) = stream.recv_into(BytesMut::with_capacity(count), count).await;
-    if received? == count { Ok(bytes.freeze()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+pub(super) async fn read_exact(stream: &impl ByteStream, count: usize) -> io::Result<Bytes> {
+    Ok(stream.receive_at_least(BytesMut::with_capacity(count), count).await?.freeze())
 }
 
 /// Returns an `InvalidData` error for something that a correct peer never sends.

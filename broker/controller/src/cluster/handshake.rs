@@ -168,8 +168,10 @@ pub(super) enum Purpose {
     Quorum,
     /// Replicate records to one of the peer's shards.
     Replication { from: u32, to: u32 },
-    /// Send transaction RPCs to one of the peer's shards.
+    /// Send RPCs to one of the peer's shards.
     Rpc { from: u32, to: u32 },
+    /// Open tunnels through the peer's shard with this index. This needs [`version::NODE_WIDE_CALLS`].
+    Trunk { lane: u32 },
 }
 
 #[derive(Archive, Serialize, Deserialize)]
@@ -536,6 +538,7 @@ mod tests {
             Purpose::Quorum,
             Purpose::Replication { from: 5, to: 6 },
             Purpose::Rpc { from: 5, to: 6 },
+            Purpose::Trunk { lane: 5 },
         ];
         assert_variants!("purpose", purposes);
         let bootstrap = ClusterBootstrap { cluster_id: "id".to_owned(), initial_nodes: Vec::new() };

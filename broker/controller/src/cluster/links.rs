@@ -5,8 +5,8 @@
 //! over the connection that the peer opened. Addresses can therefore change, and an unreachable node can be
 //! distinguished from a silent one.
 //!
-//! Connections between shards are also established here and then handed to the shards. They go to the
-//! address of the quorum link, so they need no name resolution.
+//! The [streams between shards](super::shard_streams) go to the address of the quorum link, so they need no name
+//! resolution.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -18,12 +18,12 @@ use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
 use broker_config::cluster::normalize_address;
-use broker_config::ids::{NodeId, ShardAddress, ShardId};
+use broker_config::ids::NodeId;
 use broker_config::listener::ListenerId;
 use broker_consensus::quorum::Member;
 use broker_metadata::records::registration::{NodeJoinRequest, NodeRegistration};
 use broker_security::auth::certificates::Certificates;
-use broker_security::transport::{DetachedTransport, Transport};
+use broker_security::transport::Transport;
 use bytes::Bytes;
 use futures_channel::oneshot;
 use futures_util::future::{Either, select};
@@ -33,8 +33,9 @@ use tracing::{info, warn};
 
 use super::discovery::{Announcement, DialTarget};
 use super::handshake::{Identity, LocalNode, MAGIC, Purpose};
-use super::messages::{ClusterEvent, ClusterRequest, ConnectionKind, PeerMessage};
-use super::{ClusterClient, InboundConnection, frame};
+use super::messages::{ClusterEvent, ClusterRequest, Dial, PeerMessage};
+use super::shard_streams::ShardStreams;
+use super::{ClusterClient, DetachedStream, InboundConnection, frame};
 use crate::limits::{
     DIAL_BACKOFF, DIAL_FAST_RETRIES_MAX, DISCOVERY_IDLE_INTERVAL, HANDSHAKES_MAX, HANDSHAKES_PER_ADDRESS_MAX,
     LINK_KEEPALIVE_INTERVAL, LINK_KEEPALIVE_TIMEOUT, LINK_MESSAGES_MAX, LINK_PADDING_BYTES,
@@ -47,7 +48,7 @@ pub(super) struct PeerLinks {
     /// The local member identity. `None` until the cluster bootstrap is durable.
     member: Cell<Option<Member>>,
     client: ClusterClient,
-    inbound: Vec<Sender<InboundConnection>>,
+    shard_streams: ShardStreams,
     /// The targets that are worth dialing. The set is empty while there is nothing left to discover.
     wanted: RefCell<BTreeSet<DialTarget>>,
     /// The targets for which a connection task is running, and those that lead to this node.
@@ -85,10 +86,10 @@ impl PeerLinks {
     ) -> Self {
         let (member, handshakes) = (Cell::new(None), RefCell::default());
         Self {
+            shard_streams: ShardStreams::new(Rc::clone(&local), inbound),
             local,
             member,
             client,
-            inbound,
             wanted: RefCell::default(),
             dialed: RefCell::default(),
             knows_own_entry: Cell::new(false),
@@ -113,9 +114,10 @@ impl PeerLinks {
         let Some(registrations) = self.local.registrations() else { return };
         self.changed.notify_all();
         self.announcements.borrow_mut().retain(|member, _| registrations.contains(*member));
+        let is_registered = |node| registrations.nodes.iter().any(|registration| registration.node == node);
+        self.shard_streams.retain(is_registered);
         self.versions.borrow_mut().retain(|node, _| {
-            registrations.nodes.iter().any(|registration| registration.node == *node)
-                || self.member.get().is_some_and(|local| local.node == *node)
+            is_registered(*node) || self.member.get().is_some_and(|local| local.node == *node)
         });
         for (_, link) in
             self.outgoing.borrow().iter().filter(|(_, link)| registrations.by_disk(link.disk).is_none())
@@ -340,39 +342,21 @@ impl PeerLinks {
         }
     }
 
-    /// See [`ClusterClient::dial`].
-    pub(super) fn dial(
-        self: &Rc<Self>,
-        from: ShardId,
-        node: NodeId,
-        to: ShardId,
-        kind: ConnectionKind,
-        reply: oneshot::Sender<DetachedTransport>,
-    ) {
+    /// See [`ClusterClient::dial`]. The attempt ends with the quorum link, or when nobody waits for it.
+    pub(super) fn dial(self: &Rc<Self>, dial: Dial, mut reply: oneshot::Sender<DetachedStream>) {
+        let node = dial.to.node;
         let link = self.outgoing.borrow().get(&node).map(|link| (link.target.clone(), link.incarnation));
         let Some((target, incarnation)) = link else { return };
-        let (links, local) = (Rc::clone(self), Rc::clone(&self.local));
-        let (from, to) = (from.0, to.0);
-        let purpose = if kind == ConnectionKind::Rpc {
-            Purpose::Rpc { from, to }
-        } else {
-            Purpose::Replication { from, to }
-        };
+        let links = Rc::clone(self);
         let connecting = async move {
-            // The quorum link shows that the peer is alive, so wait as long as allowed while that link lasts.
-            let handshake_timeout = Cell::new(local.config.timeouts.connection_setup_max);
-            let connect = pin!(local.connect(&target, purpose, &handshake_timeout));
+            let connect = pin!(links.shard_streams.dial(dial, &target, incarnation));
             let link_ended = pin!(async {
                 while links.outgoing.borrow().get(&node).is_some_and(|link| link.incarnation == incarnation) {
                     links.changed.notified().await;
                 }
             });
-            if let Either::Left((Ok((stream, other)), _)) = select(connect, link_ended).await
-                && local
-                    .resolve_member(&other)
-                    .is_ok_and(|member| member.is_some_and(|member| member.node == node))
-                && let Ok(stream) = stream.detach()
-            {
+            let ended = select(link_ended, reply.cancellation());
+            if let Either::Left((Some(stream), _)) = select(connect, ended).await {
                 let _ = reply.send(stream);
             }
         };
@@ -418,21 +402,9 @@ impl PeerLinks {
             });
             match outcome {
                 Ok(Ok(Some((from, Purpose::Quorum)))) => links.serve_incoming(from, Rc::new(stream)).await,
-                Ok(Ok(Some((
-                    member,
-                    purpose @ (Purpose::Replication { from, to } | Purpose::Rpc { from, to }),
-                )))) => {
-                    let kind = if matches!(purpose, Purpose::Rpc { .. }) {
-                        ConnectionKind::Rpc
-                    } else {
-                        ConnectionKind::Replication
-                    };
-                    if let (Some(shard), Ok(stream)) = (links.inbound.get(to as usize), stream.detach()) {
-                        let _ = shard.try_send(InboundConnection {
-                            from: ShardAddress::new(member.node, ShardId(from)),
-                            stream,
-                            kind,
-                        });
+                Ok(Ok(Some((member, purpose)))) => {
+                    if let Ok(socket) = stream.detach() {
+                        links.shard_streams.accept(member.node, purpose, socket);
                     }
                 }
                 Ok(Err(error))
@@ -561,7 +533,7 @@ impl PeerLinks {
         // node connects to both.
         let timeout = self.local.config.timeouts.connection_setup_max;
         let first =
-            reactor::timeout(timeout, frame::receive::<PeerMessage>(&stream, PEER_FRAME_BYTES_MAX)).await;
+            reactor::timeout(timeout, frame::receive::<PeerMessage>(&*stream, PEER_FRAME_BYTES_MAX)).await;
         if first.is_err() && self.local.should_log(&format!("mtu {}", from.node)) {
             warn!(node = %from.node, "a node connects, but its large packets do not arrive; check the MTU");
         }
@@ -576,7 +548,7 @@ impl PeerLinks {
         let on_progress = || received_at.set(reactor::now());
         let listen = async {
             while let Ok((message, body)) =
-                frame::receive_with_progress::<PeerMessage>(&stream, PEER_FRAME_BYTES_MAX, on_progress).await
+                frame::receive_with_progress::<PeerMessage>(&*stream, PEER_FRAME_BYTES_MAX, on_progress).await
                 && is_newest()
             {
                 on_progress();

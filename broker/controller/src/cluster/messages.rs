@@ -20,6 +20,8 @@ use bytes::Bytes;
 use futures_channel::oneshot;
 use rkyv::{Archive, Deserialize, Serialize};
 
+use super::peer_stream::DetachedStream;
+
 /// A request to the cluster reactor.
 #[derive(Debug)]
 pub enum ClusterRequest {
@@ -30,7 +32,7 @@ pub enum ClusterRequest {
     /// See [`ClusterClient::admit_peer`](super::ClusterClient::admit_peer).
     AdmitPeer { stream: DetachedTransport, listener: ListenerId, has_magic: bool },
     /// See [`ClusterClient::dial`](super::ClusterClient::dial).
-    Dial { from: ShardId, to: ShardAddress, kind: ConnectionKind, reply: oneshot::Sender<DetachedTransport> },
+    Dial(Dial, oneshot::Sender<DetachedStream>),
     /// See [`ClusterClient::send_election_reports`](super::ClusterClient::send_election_reports).
     ElectionReports(Vec<ReplicaReport>),
     /// See [`ClusterClient::status`](super::ClusterClient::status).
@@ -68,6 +70,28 @@ pub enum ClusterRequest {
     LinkChanged { to: Member, is_rejected: bool },
     /// The node is stopping, and all of its shards have given up their routing leases.
     Leave,
+}
+
+/// A [`QuorumStatus`], and a time that is not later than the one at which it was true.
+#[derive(Debug)]
+pub struct StatusSample {
+    pub status: QuorumStatus,
+    pub checked_at: reactor::Instant,
+    /// The wall clock at `checked_at`.
+    pub checked_at_ms: i64,
+}
+
+/// A request for a stream from a shard of this node to a shard of another.
+#[derive(Debug, Clone, Copy)]
+pub struct Dial {
+    /// The local shard.
+    pub from: ShardId,
+    /// The other node's shard.
+    pub to: ShardAddress,
+    /// The purpose of the stream.
+    pub kind: ConnectionKind,
+    /// The number of lanes between the two nodes, or `None` while the cluster version allows no trunks.
+    pub lanes: Option<u32>,
 }
 
 /// The purpose of a connection between two shards.

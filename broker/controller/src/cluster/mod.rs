@@ -15,10 +15,13 @@ pub mod frame;
 mod handshake;
 mod links;
 pub mod messages;
+mod peer_stream;
 mod resolver;
+mod shard_streams;
 #[cfg(feature = "simulator")]
 pub mod simulated_dns;
 mod slow_disks;
+mod trunk;
 #[cfg(feature = "simulator")]
 pub mod vote_checker;
 mod voters;
@@ -26,13 +29,13 @@ mod voters;
 use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
 use broker_config::cluster::ClusterConfig;
-use broker_config::ids::{NodeId, ShardAddress, ShardId};
+use broker_config::ids::NodeId;
 use broker_config::listener::ListenerId;
 use broker_consensus::quorum::Index;
 use broker_metadata::records::local::{ClusterBootstrap, DiskInfo};
@@ -47,18 +50,9 @@ use driver::QuorumDriver;
 use handshake::{Capabilities, Identity, LocalNode};
 pub use handshake::{DataDirOrigin, EvictionReason, MAGIC, exit_evicted};
 use links::PeerLinks;
-use messages::{ClusterEvent, ClusterRequest, ConnectionKind, QuorumStatus, ReplicaReport};
-
-/// An incoming connection from a shard of another node that has completed its handshake.
-#[derive(Debug)]
-pub struct InboundConnection {
-    /// The connecting node and shard.
-    pub from: ShardAddress,
-    /// The transport, ready to be adopted by the receiving shard.
-    pub stream: DetachedTransport,
-    /// The purpose of the connection.
-    pub kind: ConnectionKind,
-}
+use messages::{ClusterEvent, ClusterRequest, Dial, QuorumStatus, ReplicaReport, StatusSample};
+pub use peer_stream::{DetachedStream, InboundConnection, PeerStream, SocketClaim};
+pub use trunk::{Trunk, Tunnel};
 
 /// The cluster-related state found in a node's data directory.
 #[derive(Debug)]
@@ -111,6 +105,8 @@ pub struct ClusterClient(Sender<ClusterRequest>, Arc<Published>);
 struct Published {
     disconnect: LastDisconnect,
     disk_allowance_ms: AtomicU64,
+    /// Each shard locks this four times a second, and only to clone the pointer.
+    status: Mutex<Option<Arc<StatusSample>>>,
 }
 
 /// The node whose connection was lost most recently, and when. Shards read this on every `Metadata` request;
@@ -199,15 +195,10 @@ impl ClusterClient {
     }
 
     /// Connects a shard of this node to a shard of another node. Returns `None` on failure.
-    pub async fn dial(
-        &self,
-        from: ShardId,
-        to: ShardAddress,
-        kind: ConnectionKind,
-    ) -> Option<DetachedTransport> {
+    pub async fn dial(&self, dial: Dial) -> Option<PeerStream> {
         let (reply, response) = oneshot::channel();
-        self.request(ClusterRequest::Dial { from, to, kind, reply });
-        response.await.ok()
+        self.request(ClusterRequest::Dial(dial, reply));
+        response.await.ok().map(PeerStream::attach)
     }
 
     /// Sends election reports to the controller. They are dropped if there is none.
@@ -220,6 +211,23 @@ impl ClusterClient {
         let (reply, response) = oneshot::channel();
         self.request(ClusterRequest::Status(reply));
         response.await.ok()
+    }
+
+    /// Like [`Self::status`], but returns the one that the reactor has published if it is younger than `age_max`. A
+    /// request from each shard would wake both threads, and keep the reactor from its heartbeats on a large node.
+    pub async fn sample_status(&self, age_max: Duration) -> Option<Arc<StatusSample>> {
+        let published = self.1.status.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if let Some(sample) = published.filter(|sample| sample.checked_at.elapsed() < age_max) {
+            return Some(sample);
+        }
+        let (checked_at, checked_at_ms) = (reactor::now(), reactor::wall_clock_ms());
+        Some(Arc::new(StatusSample { status: self.status().await?, checked_at, checked_at_ms }))
+    }
+
+    fn publish_status(&self, status: impl FnOnce() -> QuorumStatus) {
+        let (checked_at, checked_at_ms) = (reactor::now(), reactor::wall_clock_ms());
+        let sample = Arc::new(StatusSample { status: status(), checked_at, checked_at_ms });
+        *self.1.status.lock().unwrap_or_else(PoisonError::into_inner) = Some(sample);
     }
 
     /// Returns a node whose connection was lost a moment ago. It may have been killed, but it is not yet

@@ -84,6 +84,9 @@ impl Service for CoreService {
             ShardRequest::Operation(request) => Box::pin(async move {
                 Some(ShardResponse::Operation(operations::serve_peer(context, request).await?))
             }),
+            ShardRequest::FanOut(request) => Box::pin(async move {
+                Some(ShardResponse::FanOut(super::fan_out::serve(context, *request).await))
+            }),
             ShardRequest::Service(id, request) => context.services.dispatch(&context, id, &request)?,
         })
     }

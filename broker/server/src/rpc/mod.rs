@@ -12,23 +12,26 @@
 
 mod core_service;
 mod encoding;
+mod fan_out;
+mod lanes;
 mod service;
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_config::ids::{ShardAddress, ShardId};
+use broker_config::ids::{NodeId, ShardAddress, ShardId};
+use broker_metadata::version::NODE_WIDE_CALLS;
 use broker_shard::PartitionId;
-use broker_shard::rpc::ShardResponse;
 use futures_util::future::{Either, select};
-use reactor::Priority;
 
 use crate::context::Context;
 use crate::join::join_all;
 use crate::route::Leader;
 pub use core_service::CoreService;
 pub use encoding::Message;
+pub(crate) use lanes::serve_peers;
 pub use service::{Request, Service, Services, Serving};
 
 /// Something that one shard leads at a time, such as a partition.
@@ -103,15 +106,24 @@ pub async fn call_leader<R: Request>(
 }
 
 /// Makes concurrent calls, and waits up to `timeout` for them. Returns the results in the order of the requests.
+///
+/// Each other node gets one message, however many of its shards are asked.
 pub async fn gather<R: Request>(
     context: &Rc<Context>,
     requests: Vec<(ShardAddress, R)>,
     timeout: Duration,
 ) -> Vec<(ShardAddress, Option<R::Response>)> {
-    let calls = requests.into_iter().map(|(to, request)| async move {
-        (to, reactor::timeout(timeout, call(context, to, request)).await.ok().flatten())
+    let targets: Vec<ShardAddress> = requests.iter().map(|(to, _)| *to).collect();
+    let mut by_node = BTreeMap::<NodeId, Vec<_>>::new();
+    for (to, request) in requests {
+        by_node.entry(to.node).or_default().push((to.shard, request.wrap()));
+    }
+    let calls = by_node.into_iter().map(|(node, requests)| async move {
+        (node, gather_on_node::<R::Service>(context, node, requests, timeout).await.into_iter())
     });
-    join_all(calls).await
+    let mut responses = join_all(calls).await;
+    let mut next_from = |node| responses.iter_mut().find(|(from, _)| *from == node)?.1.next()?;
+    targets.into_iter().map(|to| (to, next_from(to.node).and_then(R::extract))).collect()
 }
 
 /// Returns every shard of this node and of the other live nodes, in ascending order.
@@ -130,15 +142,23 @@ pub fn live_nodes(context: &Context) -> Vec<ShardAddress> {
     live_shards(context).into_iter().filter(|address| address.shard == ShardId(0)).collect()
 }
 
-/// Serves calls from other nodes for the lifetime of the shard.
-pub(crate) async fn serve_peers(context: Rc<Context>) {
-    let Some(replica_manager) = &context.replica_manager else { return };
-    while let Some((version, request, responder)) = replica_manager.next_rpc().await {
-        let served = serve::<CoreService>(Rc::clone(&context), version, request);
-        let respond = async move { responder.respond(served.await.unwrap_or(ShardResponse::Retry)) };
-        reactor::spawn(Priority::Latency, "call", respond).detach();
-        reactor::yield_if_needed().await;
+/// The part of [`gather`] that all requests of a service share. The requests go to one node.
+async fn gather_on_node<S: Service>(
+    context: &Rc<Context>,
+    node: NodeId,
+    requests: Vec<(ShardId, S::Request)>,
+    timeout: Duration,
+) -> Vec<Option<S::Response>> {
+    let is_remote = node != context.address().node;
+    if is_remote && requests.len() > 1 && context.shard.with_image(|image| NODE_WIDE_CALLS.is_open(image)) {
+        let requests = requests.into_iter().map(|(shard, request)| (shard, S::encode(request))).collect();
+        let responses = fan_out::call(context, node, requests, timeout).await;
+        return responses.into_iter().flatten().map(S::decode).collect();
     }
+    let calls = requests.into_iter().map(|(shard, request)| async move {
+        reactor::timeout(timeout, send::<S>(context, ShardAddress::new(node, shard), request)).await.ok()?
+    });
+    join_all(calls).await
 }
 
 /// The part of [`call`] that all requests of a service share.
@@ -147,12 +167,10 @@ async fn send<S: Service>(
     to: ShardAddress,
     request: S::Request,
 ) -> Option<S::Response> {
-    if let Some(replica_manager) = &context.replica_manager
-        && to.node != context.address().node
-    {
-        return S::decode(replica_manager.call(to, S::encode(request)?).await);
-    }
     let version = context.shard.image_version();
+    if context.replica_manager.is_some() && to.node != context.address().node {
+        return S::decode(lanes::call(context, to, version, S::encode(request)?).await);
+    }
     context.on_shard_uncounted(to.shard, move |target| serve::<S>(target, version, request)).await.ok()?
 }
 

@@ -48,6 +48,7 @@ fn shard_requests_keep_their_format() {
         ShardRequest::Operation(OperationRequest(bytes())),
         ShardRequest::Service(ServiceId::Mqtt, bytes()),
         ShardRequest::Backlogs(BacklogRequest),
+        ShardRequest::FanOut(Box::new(FanOutRequest { timeout_ms: 1, calls: vec![(vec![2, 3], bytes())] })),
     ];
     assert_variants!("shard_request", requests);
     let services: [_; ServiceId::COUNT] =
@@ -86,6 +87,7 @@ fn shard_responses_keep_their_format() {
         ShardResponse::Operation(bytes()),
         ShardResponse::Service(bytes()),
         ShardResponse::Backlogs(Box::new(backlogs.finish())),
+        ShardResponse::FanOut(vec![bytes(), Bytes::new()]),
     ];
     assert_variants!("shard_response", responses);
 }
