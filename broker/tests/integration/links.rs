@@ -1,6 +1,7 @@
 //! Links between two clusters: what they copy, and how mirrors become writable.
 
 mod faults;
+mod redpanda;
 
 use std::fs;
 use std::time::{Duration, Instant};

@@ -58,7 +58,9 @@ pub(crate) async fn read(source: &mut Source) -> Result<Vec<Acl>, LinkError> {
             })
         })
     });
-    let mut acls: Vec<_> = acls.collect();
+    // Only users exist here, and no roles as in Redpanda. A denial for a role stays, so that copying it fails.
+    let is_kept = |acl: &Acl| acl.permission == Permission::Deny || acl.principal.starts_with(USER_PREFIX);
+    let mut acls: Vec<_> = acls.filter(is_kept).collect();
     acls.extend(wildcard_exceptions(&acls, disabled)?);
     Ok(acls)
 }

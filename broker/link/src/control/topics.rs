@@ -27,13 +27,16 @@ use crate::source::{Source, Topics};
 
 /// The settings that decide which records a topic keeps. Their effective values always become overrides, so that no
 /// default of this cluster, present or future, deletes what the source would keep.
-const PINNED_SETTINGS: [&str; 6] = [
-    "cleanup.policy",
-    "retention.ms",
-    "retention.bytes",
-    "delete.retention.ms",
-    "min.compaction.lag.ms",
-    "max.message.bytes",
+///
+/// Each has the value to use if the source reports none that is valid here, which is the one without a limit. Kafka
+/// accepts any negative `retention.bytes`, and Redpanda's `delete.retention.ms` is -1 or absent by default.
+const PINNED_SETTINGS: [(&str, &str); 6] = [
+    ("cleanup.policy", ""),
+    ("retention.ms", "-1"),
+    ("retention.bytes", "-1"),
+    ("delete.retention.ms", "9223372036854775807"),
+    ("min.compaction.lag.ms", "0"),
+    ("max.message.bytes", "2147483647"),
 ];
 /// The settings that are copied if they differ from the local value, and if this broker accepts their value.
 const OTHER_SETTINGS: [&str; 20] = [
@@ -58,10 +61,12 @@ const OTHER_SETTINGS: [&str; 20] = [
     "rocketmq.group",
     "message.type",
 ];
+/// How the names of internal topics begin. Redpanda does not mark its audit log and its transform logs as internal.
+const INTERNAL_PREFIXES: [&str; 2] = ["__", "_redpanda."];
 
 /// Returns whether a source topic stores the records of an application, unlike an internal topic or a view.
 pub(crate) fn is_eligible(name: &str, topic: &MetadataResponseTopic) -> bool {
-    !(topic.is_internal || topic.is_view || name.starts_with("__"))
+    !(topic.is_internal || topic.is_view || INTERNAL_PREFIXES.iter().any(|prefix| name.starts_with(prefix)))
 }
 
 /// Brings the mirrors of `topics` up to date. Returns the reason for each topic for which that failed.
@@ -141,6 +146,7 @@ async fn forget_deleted(context: &Context, name: &str) -> Result<(), LinkError> 
 async fn describe(source: &mut Source, names: &[&Str]) -> Result<Vec<DescribeConfigsResult>, LinkError> {
     let keys: Vec<_> = PINNED_SETTINGS
         .into_iter()
+        .map(|(name, _)| name)
         .chain(OTHER_SETTINGS)
         .chain([MIRROR_SOURCE, DURABILITY])
         .map(Str::from)
@@ -162,23 +168,22 @@ fn changed_settings(
 ) -> Vec<(Str, Option<Str>)> {
     let (image, none) = (context.shard.image(), Overrides::new());
     let current = current.unwrap_or(&none);
-    let changed = described.configs.iter().filter_map(|entry| {
-        let (definition, value) = (topic_config::find(&entry.name)?, entry.value.as_deref()?);
-        // Kafka treats every negative limit as unlimited.
-        let is_unlimited = definition.name.starts_with("retention.") && value.starts_with('-');
-        let value = definition.canonical(if is_unlimited { "-1" } else { value });
-        let is_needed = if PINNED_SETTINGS.contains(&definition.name) {
-            current.get(definition.name) != Some(&value)
-        } else {
-            let effective =
-                image.with_layers(current, |layers| layers.candidates(definition)).into_iter().next()?;
-            OTHER_SETTINGS.contains(&definition.name)
-                && definition.check(&value).is_ok()
-                && effective.scaled().is_none_or(|text| definition.canonical(&text) != value)
-        };
-        is_needed.then(|| (Str::from(definition.name), Some(Str::from(value))))
+    let reported = |name: &str| {
+        let definition = topic_config::find(name)?;
+        let value = described.configs.iter().find(|entry| entry.name == name)?.value.as_deref()?;
+        definition.check(value).is_ok().then(|| definition.canonical(value))
+    };
+    let pinned = PINNED_SETTINGS.into_iter().filter_map(|(name, fallback)| {
+        let value = reported(name).unwrap_or_else(|| fallback.to_owned());
+        (current.get(name) != Some(&value)).then_some((name, value))
     });
-    changed.collect()
+    let others = OTHER_SETTINGS.into_iter().filter_map(|name| {
+        let (definition, value) = (topic_config::find(name)?, reported(name)?);
+        let effective =
+            image.with_layers(current, |layers| layers.candidates(definition)).into_iter().next()?;
+        effective.scaled().is_none_or(|text| definition.canonical(&text) != value).then_some((name, value))
+    });
+    pinned.chain(others).map(|(name, value)| (Str::from(name), Some(Str::from(value)))).collect()
 }
 
 /// Returns the change that creates a topic and makes it a mirror in one step.

@@ -16,6 +16,7 @@ use reactor::Instant;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use storage::StageError;
 use storage::types::Offset;
+use wire::kafka::compression::Codec;
 use wire::kafka::fetch::{FetchPartition, PartitionData};
 use wire::kafka::record_batch::{Batch, BatchHeader, Batches, NO_TIMESTAMP};
 use wire::kafka::{ErrorCode, Records};
@@ -191,6 +192,7 @@ impl Cursor {
             AbortedBatches::new(transactions.map(|entry| (entry.producer_id, entry.first_offset)));
         let parts = if let Records::Bytes(parts) = data.records { parts } else { Vec::new() };
         let (from, mut batches, mut has_gap) = (self.next, Vec::new(), false);
+        let is_compacted = self.assignment.partition.config().is_compacted();
         for batch in parts.into_iter().flat_map(Batches::new) {
             let batch = batch.map_err(|error| interruption(self.next, error.into()))?;
             let header = batch.header;
@@ -203,7 +205,7 @@ impl Cursor {
             if self
                 .unverified
                 .take()
-                .is_some_and(|last| !was_filtered && !may_be_copy(&last, &header, is_aborted))
+                .is_some_and(|last| !was_filtered && !may_be_copy(&last, &header, is_aborted, is_compacted))
             {
                 return Err(diverged(&format!("it has another record at offset {}", self.next - 1)));
             }
@@ -281,7 +283,7 @@ async fn last_batch(partition: &Partition, end: i64) -> Option<BatchHeader> {
 
 /// Returns whether the mirror's `last` batch agrees with the first batch that the source returns for its last offset.
 /// Either side may have been compacted since.
-fn may_be_copy(last: &BatchHeader, source: &BatchHeader, is_aborted: bool) -> bool {
+fn may_be_copy(last: &BatchHeader, source: &BatchHeader, is_aborted: bool, is_compacted: bool) -> bool {
     let is_filler =
         |header: &BatchHeader| header.attributes.is_control() && header.max_timestamp == NO_TIMESTAMP;
     if source.base_offset > last.last_offset()
@@ -300,10 +302,14 @@ fn may_be_copy(last: &BatchHeader, source: &BatchHeader, is_aborted: bool) -> bo
     }
     let is_original =
         |header: &BatchHeader| has_all_records(header) && !header.attributes.has_delete_horizon();
+    // Redpanda's compaction compresses a batch again even if it keeps every record, which can change the checksum.
+    let has_same_records = if is_compacted && source.codec().is_ok_and(|codec| codec != Codec::None) {
+        (last.base_timestamp, last.max_timestamp) == (source.base_timestamp, source.max_timestamp)
+    } else {
+        last.crc == MirrorWriter::stored_header(source, last.attributes.is_flagged()).crc
+    };
     (last.base_offset, last.last_offset_delta) == (source.base_offset, source.last_offset_delta)
-        && (!is_original(last)
-            || !is_original(source)
-            || last.crc == MirrorWriter::stored_header(source, last.attributes.is_flagged()).crc)
+        && (!is_original(last) || !is_original(source) || has_same_records)
 }
 
 fn has_all_records(header: &BatchHeader) -> bool {
