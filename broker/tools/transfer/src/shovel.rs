@@ -7,6 +7,7 @@
 
 pub mod args;
 mod connection;
+mod delivery_limit;
 mod endpoint;
 mod inventory;
 mod limits;

@@ -1,13 +1,18 @@
 """`corelane amqp shovel` between a real RabbitMQ and Corelane."""
 
+import contextlib
+import copy
 import decimal
 import json
 import os
 import signal
+import socket
 import subprocess
 import time
+import types
 
 import pika
+from testkit import relay
 from testkit.cases import BrokerTest, LocalRabbitMq, close_quietly
 from testkit.certificates import authority
 from testkit.environment import BINARY, ROOT, SECURE, TIMEOUT, WORK, unique
@@ -76,6 +81,32 @@ class Side:
         hosts = ",".join(f"127.0.0.1:{node.amqp_port}" for node in self.broker.nodes)
         url = f"amqp{'s' * SECURE}://{self.user}@{hosts}"
         return [option, url, f"{option}-password-file", password, *([f"{option}-tls-ca", authority()] * SECURE)]
+
+
+def without_counts(side: Side) -> Side:
+    """Returns `side` behind a proxy that zeroes the counts in each queue.declare-ok."""
+    listener, node = socket.create_server(("127.0.0.1", 0)), side.broker.nodes[0]
+    side.test.addCleanup(listener.close)
+
+    def serve(client: socket.socket) -> None:
+        with contextlib.suppress(OSError), client, socket.create_connection(("127.0.0.1", node.amqp_port)) as server:
+            relay.in_background(relay.copy, client, server)
+            with server.makefile("rb") as frames:
+                while header := frames.read(7):
+                    rest = frames.read(int.from_bytes(header[3:], "big") + 1)
+                    is_declare_ok = header[0] == 1 and rest.startswith(bytes([0, 50, 0, 11]))
+                    client.sendall(header + (rest[:-9] + bytes(8) + rest[-1:] if is_declare_ok else rest))
+
+    def accept() -> None:
+        with contextlib.suppress(OSError):
+            while True:
+                relay.in_background(serve, listener.accept()[0])
+
+    relay.in_background(accept)
+    proxy = types.SimpleNamespace(amqp_port=listener.getsockname()[1], management_url=node.management_url)
+    proxied = copy.copy(side)
+    proxied.broker = types.SimpleNamespace(nodes=[proxy])
+    return proxied
 
 
 class Run:
@@ -246,6 +277,14 @@ class Shovel(BrokerTest):
         moved = [(int(body), properties["headers"] or None) for *_, properties, body in self.target.take("jobs")]
         self.assertEqual(moved, [(number, None) for number in range(50)])
 
+    def test_queue_whose_length_is_unknown_is_not_drained(self) -> None:
+        """RabbitMQ reports no messages and no consumers if a quorum queue does not respond within 250 ms."""
+        if SECURE:
+            self.skipTest("the proxy cannot change encrypted frames")
+        self.prepare("jobs", 3, QUORUM)
+        run = Run(without_counts(self.source), self.target, ["--vhost", self.source.vhost, "jobs", "--timeout", "5s"])
+        self.assertEqual(run.finish(1, "does not report the queue's length"), {"jobs": ("failed", 3)})
+
     def test_restart_of_the_target_uses_up_no_delivery(self):
         self.prepare("jobs", 50, QUORUM | {"x-delivery-limit": 0})
         self.target.limit("jobs", 5)
@@ -392,6 +431,14 @@ class OlderSources(BrokerTest):
             source.api("PUT", f"operator-policies/{vhost}/shovel", policy)
         await_outcome("limited", 0, "")
         self.assertEqual(target.numbers("limited"), list(range(5)))
+
+        # The statistics still say that the queue has no limit. A user without further tags can read the policies.
+        shovel_user = copy.copy(source)
+        shovel_user.use_new_user("management")
+        for kind, limit in ("policies", 4), ("operator-policies", 2):
+            policy = {"pattern": "^limited$", "priority": 1, "definition": {"delivery-limit": limit}}
+            source.api("PUT", f"{kind}/{vhost}/new", policy)
+            Run(shovel_user, target, ["--vhost", vhost, "limited"]).finish(1, f"the lowest limit is {limit}")
 
     def test_rabbitmq_3_13_has_only_the_limits_of_policies(self):
         self.check("3.13.7", (0, ""))

@@ -2,6 +2,8 @@
 //!
 //! AMQP can neither list queues nor read their settings, and some settings make it unsafe to consume from a queue.
 
+use std::collections::BTreeMap;
+
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use broker_client::error::CliError;
 use broker_client::output::pluralize;
@@ -12,17 +14,18 @@ use wire_tls::https;
 
 use super::args::ShovelArgs;
 use super::connection::explain;
+use super::delivery_limit::{DeliveryLimit, Policies};
 use super::endpoint::{self, Endpoint};
 use super::limits::{CONNECT_TIMEOUT, LISTING_BYTES_MAX, LISTING_TIMEOUT};
-use super::report::{DeliveryLimit, Queue, State, Status};
+use super::report::{Queue, State, Status};
 
 /// Returns the selected queues. Fails if a named queue cannot be drained, or if a delivery limit endangers messages.
 pub(super) fn list(source: &Endpoint, args: &ShovelArgs) -> Result<Vec<Queue>, CliError> {
     // With statistics, RabbitMQ reports the settings of its last sample instead of the current ones.
-    let mut queues: Vec<_> =
-        fetch(source, args, "disable_stats=true&enable_queue_totals=true")?.iter().map(parse).collect();
-    queues.retain(|queue| args.all || args.queues.contains(&queue.name));
-    queues.sort_by(|a, b| (&a.vhost, &a.name).cmp(&(&b.vhost, &b.name)));
+    let mut rows = fetch(source, args, "queues", "?disable_stats=true&enable_queue_totals=true")?;
+    rows.retain(|row| args.all || args.queues.iter().any(|name| row["name"] == **name));
+    rows.sort_by(|a, b| identity(a).cmp(&identity(b)));
+    let mut queues: Vec<_> = rows.iter().map(parse).collect();
     for name in &args.queues {
         let Some(queue) = queues.iter().find(|queue| queue.name == *name) else {
             let vhost = source.vhost.as_deref().unwrap_or_default();
@@ -32,8 +35,9 @@ pub(super) fn list(source: &Endpoint, args: &ShovelArgs) -> Result<Vec<Queue>, C
             return Err(CliError::Failed(format!("cannot drain {queue}: {reason}")));
         }
     }
+    rows.iter().try_for_each(check_auto_delete_is_known)?;
     if queues.iter().any(|queue| queue.delivery_limit == DeliveryLimit::Unknown) {
-        add_sampled_limits(source, args, &mut queues)?;
+        resolve_unknown_limits(source, args, &rows, &mut queues)?;
     }
     if !args.allow_delivery_limit {
         check_delivery_limits(&queues)?;
@@ -41,35 +45,45 @@ pub(super) fn list(source: &Endpoint, args: &ShovelArgs) -> Result<Vec<Queue>, C
     Ok(queues)
 }
 
-/// Takes the unknown delivery limits from the source's statistics, which are a few seconds old. RabbitMQ before 4.2.5
-/// reports neither the limit nor the policies of a queue anywhere else.
-fn add_sampled_limits(source: &Endpoint, args: &ShovelArgs, queues: &mut [Queue]) -> Result<(), CliError> {
-    let overview = get(source, args, "overview")?;
-    // RabbitMQ 3 has no default limit, and does not report the effective one.
-    let has_no_default =
-        overview["rabbitmq_version"].as_str().is_some_and(|version| version.starts_with("3."));
-    for row in
-        fetch(source, args, "columns=name,vhost,type,arguments,delivery_limit,effective_policy_definition")?
-    {
-        let sampled = parse(&row);
-        let Ok(index) =
-            queues.binary_search_by_key(&(&sampled.vhost, &sampled.name), |it| (&it.vhost, &it.name))
-        else {
-            continue;
-        };
-        let is_unlimited = has_no_default && !row["effective_policy_definition"].is_null();
-        if queues[index].delivery_limit == DeliveryLimit::Unknown {
-            queues[index].delivery_limit = match sampled.delivery_limit {
-                DeliveryLimit::Unknown if is_unlimited => DeliveryLimit::Unlimited,
-                limit => limit,
-            };
+/// Takes the unknown delivery limits from the source's statistics and policies. `rows` has the row of each queue.
+fn resolve_unknown_limits(
+    source: &Endpoint,
+    args: &ShovelArgs,
+    rows: &[Value],
+    queues: &mut [Queue],
+) -> Result<(), CliError> {
+    let columns = "?columns=name,vhost,type,arguments,delivery_limit,effective_policy_definition";
+    let samples = fetch(source, args, "queues", columns)?;
+    let samples: BTreeMap<_, _> = samples.iter().map(|row| (identity(row), row)).collect();
+    let policies = Policies::new(
+        &get(source, args, "overview")?,
+        fetch(source, args, "policies", "")?,
+        fetch(source, args, "operator-policies", "")?,
+    );
+    for (queue, row) in queues.iter_mut().zip(rows) {
+        if queue.delivery_limit == DeliveryLimit::Unknown {
+            let sampled = samples.get(&identity(row)).copied().unwrap_or(&Value::Null);
+            queue.delivery_limit = policies.limit_of(row, sampled);
         }
     }
     Ok(())
 }
 
+/// Fails unless a row says whether its queue is auto-delete, because an interruption would delete such a queue.
+fn check_auto_delete_is_known(row: &Value) -> Result<(), CliError> {
+    if row["auto_delete"].is_boolean() {
+        return Ok(());
+    }
+    Err(CliError::Failed(format!(
+        "nothing was moved, because the source does not report whether {} is auto-delete; check that the queue \
+         is running",
+        parse(row)
+    )))
+}
+
 fn check_delivery_limits(queues: &[Queue]) -> Result<(), CliError> {
-    let limited = || queues.iter().filter(|queue| queue.delivery_limit != DeliveryLimit::Unlimited);
+    let movable = queues.iter().filter(|queue| !matches!(queue.status().state, State::Skipped(_)));
+    let limited = || movable.clone().filter(|queue| queue.delivery_limit != DeliveryLimit::Unlimited);
     let Some(queue) = limited().min_by_key(|queue| queue.delivery_limit) else { return Ok(()) };
     let risk = "Each interruption of the shovel counts as a delivery, and the source drops or dead-letters the messages \
                 that exceed the limit. Pass --allow-delivery-limit to accept that.";
@@ -88,7 +102,8 @@ fn check_delivery_limits(queues: &[Queue]) -> Result<(), CliError> {
         ),
         _ => format!(
             "nothing was moved, because the source does not report the delivery limit of {queue}. Try again if the \
-             queue is new, and check that the source collects statistics. {risk}"
+             queue or a policy is new. Otherwise, check that the source collects statistics, and that the queue's \
+             policies set delivery-limit to -1. {risk}"
         ),
     }))
 }
@@ -105,34 +120,30 @@ fn parse(row: &Value) -> Queue {
     } else {
         State::Unfinished
     };
-    let limits = [
-        &row["delivery_limit"],
-        &row["arguments"]["x-delivery-limit"],
-        &row["effective_policy_definition"]["delivery-limit"],
-    ];
     let text = |key: &str| row[key].as_str().unwrap_or_default().to_owned();
     let remaining = row["messages"].as_u64().unwrap_or(0);
     Queue {
         vhost: text("vhost"),
         name: text("name"),
-        delivery_limit: match limits.into_iter().filter_map(Value::as_u64).min() {
-            _ if row["type"] != "quorum" => DeliveryLimit::Unlimited,
-            Some(limit) => DeliveryLimit::Deliveries(limit),
-            None if row["delivery_limit"].is_null() => DeliveryLimit::Unknown,
-            None => DeliveryLimit::Unlimited,
-        },
+        delivery_limit: DeliveryLimit::reported(row),
         status: Status { state, moved: 0, moved_bytes: 0, remaining }.into(),
     }
 }
 
-fn fetch(source: &Endpoint, args: &ShovelArgs, query: &str) -> Result<Vec<Value>, CliError> {
+/// Returns the virtual host and the name of a queue.
+fn identity(row: &Value) -> (Option<&str>, Option<&str>) {
+    (row["vhost"].as_str(), row["name"].as_str())
+}
+
+/// Lists the objects of one `kind` in the selected virtual hosts.
+fn fetch(source: &Endpoint, args: &ShovelArgs, kind: &str, query: &str) -> Result<Vec<Value>, CliError> {
     let vhost =
         source.vhost.as_ref().map(|vhost| format!("/{}", utf8_percent_encode(vhost, NON_ALPHANUMERIC)));
-    match get(source, args, &format!("queues{}?{query}", vhost.unwrap_or_default()))? {
+    match get(source, args, &format!("{kind}{}{query}", vhost.unwrap_or_default()))? {
         Value::Array(rows) => Ok(rows),
-        _ => Err(CliError::Failed(
-            "the source's response is not a list of queues; check --from-management".to_owned(),
-        )),
+        _ => Err(CliError::Failed(format!(
+            "the source's response is not a list of {kind}; check --from-management"
+        ))),
     }
 }
 
@@ -196,6 +207,12 @@ mod tests {
         );
         assert_eq!(check(json!({ "type": "quorum", "delivery_limit": "unlimited" })), Ok(()));
         assert_eq!(check(json!({ "type": "classic" })), Ok(()));
+    }
+
+    #[test]
+    fn queue_that_may_be_auto_delete_is_refused() {
+        assert!(check_auto_delete_is_known(&json!({ "type": "classic" })).is_err());
+        assert!(check_auto_delete_is_known(&json!({ "type": "classic", "auto_delete": false })).is_ok());
     }
 
     /// Publishing to such a queue appends to its topic, so moving it would repeat records for every other reader.

@@ -15,9 +15,10 @@ use broker_client::output::{note, pluralize};
 use wire::amqp::method::{BasicAck, BasicConsume, BasicQos, Method};
 
 use super::connection::{Connection, Failure};
+use super::delivery_limit::DeliveryLimit;
 use super::endpoint::Endpoint;
 use super::limits::{BACKOFF_MAX, INTERRUPT_GRACE_PERIOD, POLL_INTERVAL, STALL_REPORT_DELAY};
-use super::report::{DeliveryLimit, Queue, State};
+use super::report::{Queue, State};
 use super::target::{Confirm, Target};
 
 /// The settings that apply to all queues.
@@ -124,9 +125,15 @@ impl Mover<'_> {
             }
             let counts = source.inspect(&self.queue.name)?;
             self.queue.status().remaining = u64::from(counts.message_count) + source.inbox().len() as u64;
-            let is_empty = counts.message_count == 0 && source.inbox().is_empty();
+            // The count must include this consumer. RabbitMQ reports zeros for a quorum queue that responds late.
+            let is_known = counts.consumer_count > 0;
+            let is_empty = is_known && counts.message_count == 0 && source.inbox().is_empty();
             if counts.consumer_count > 1 {
                 self.stall(&other_consumers(counts.consumer_count - 1))?;
+            } else if !is_known {
+                self.stall(
+                    "the source does not report the queue's length; check that the queue has a leader",
+                )?;
             } else if !is_empty {
                 self.stall("the source delivers no messages")?;
             } else if was_empty {

@@ -10,6 +10,7 @@ use broker_client::output::{self, format_size, pluralize, sanitize};
 use broker_client::{interrupt, progress};
 use serde_json::{Value, json};
 
+use super::delivery_limit::DeliveryLimit;
 use super::limits::REPORT_INTERVAL;
 
 /// A queue of the source.
@@ -18,15 +19,6 @@ pub(super) struct Queue {
     pub(super) name: String,
     pub(super) delivery_limit: DeliveryLimit,
     pub(super) status: Mutex<Status>,
-}
-
-/// How often the source redelivers a message before it drops or dead-letters it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum DeliveryLimit {
-    Deliveries(u64),
-    /// The source does not report it, so it may be limited.
-    Unknown,
-    Unlimited,
 }
 
 /// The progress of one queue in this run.
