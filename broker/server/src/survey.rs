@@ -31,8 +31,8 @@ impl<T: Clone> Survey<T> {
         self.latest.borrow().as_ref().map(|(_, answer)| answer.clone())
     }
 
-    /// Returns the latest answer if it arrived less than `age_max` ago, and otherwise that of `ask`. Callers that arrive
-    /// meanwhile wait for the same answer.
+    /// Returns the latest answer if it arrived less than `age_max` ago, and otherwise that of `ask`. Callers that
+    /// arrive meanwhile wait for the same answer.
     pub async fn answer(&self, age_max: Duration, ask: impl Future<Output = T>) -> T {
         let _permit = self.asking.acquire(1).await;
         if let Some((_, answer)) = self.latest.borrow().as_ref().filter(|(at, _)| at.elapsed() < age_max) {

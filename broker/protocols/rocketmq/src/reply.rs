@@ -1,8 +1,8 @@
 //! Passes replies to the clients that wait for them.
 //!
 //! A request is an ordinary message that names its sender's client ID. The reply is not stored. Its gateway offers it
-//! to those that the [`directory`] lists, which push it to their connections with that ID. A client ignores a reply that
-//! it does not expect.
+//! to those that the [`directory`] lists, which push it to their connections with that ID. A client ignores a reply
+//! that it does not expect.
 
 use std::rc::Rc;
 use std::time::Duration;
