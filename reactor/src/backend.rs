@@ -1,9 +1,11 @@
 //! The choice of the kernel interface through which reactors perform I/O.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::{fmt, io};
 
 static DEFAULT: Mutex<Option<Backend>> = Mutex::new(None);
+static MAY_FALL_BACK: AtomicBool = AtomicBool::new(false);
 
 /// An I/O backend. Both have the same semantics and durability.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -29,6 +31,25 @@ impl Backend {
     /// Fails with advice for the operator if `io_uring` is forbidden or too old, or if no memory may be locked.
     pub fn probe_io_uring() -> io::Result<()> {
         crate::ring::probe()
+    }
+
+    /// Sizes the rings so that those of [all shards](crate::process::set_shard_count) fit into the locked memory
+    /// limit. Returns a warning if they have to be smaller than usual. Call this before starting any reactor.
+    ///
+    /// # Errors
+    /// Fails with advice for the operator if even the smallest rings do not fit.
+    pub fn divide_locked_memory() -> io::Result<Option<String>> {
+        crate::ring::divide_locked_memory()
+    }
+
+    /// Lets reactors use epoll if the default is `io_uring`, but other processes have taken the user's locked memory.
+    pub fn allow_fallback() {
+        MAY_FALL_BACK.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether [`allow_fallback`](Self::allow_fallback) has been called.
+    pub(crate) fn may_fall_back() -> bool {
+        MAY_FALL_BACK.load(Ordering::Relaxed)
     }
 
     /// Selects this backend for the reactors that the process starts from now on.

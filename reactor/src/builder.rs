@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::driver::DriverOptions;
 use crate::limits::RING_ENTRIES;
-use crate::{Backend, executor};
+use crate::{Backend, executor, sys};
 
 /// A builder that configures and starts a reactor.
 #[derive(Clone, Debug)]
@@ -132,6 +132,18 @@ pub fn allowed_cpus() -> Vec<usize> {
         core_affinity::get_core_ids().unwrap_or_default().into_iter().map(|core| core.id).collect();
     cpus.sort_unstable();
     cpus
+}
+
+/// Calls `inspect` on a thread that may run on every CPU of the process's cpuset. Returns `None` if the kernel refuses.
+///
+/// The inherited affinity can be narrower: it lacks the CPUs that `isolcpus` reserves for threads that ask for them.
+pub fn on_whole_cpuset<T: Send + 'static>(inspect: fn() -> T) -> Option<T> {
+    let widened = move || {
+        let all = sys::cpu_set(&Vec::from_iter(0..libc::CPU_SETSIZE as usize));
+        // SAFETY: The pointer and size describe `all`. The call affects only this thread.
+        (unsafe { libc::sched_setaffinity(0, size_of_val(&all), &raw const all) } == 0).then(inspect)
+    };
+    thread::Builder::new().name("cpuset".to_owned()).spawn(widened).ok()?.join().ok()?
 }
 
 /// A handle to a reactor's thread.

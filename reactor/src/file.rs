@@ -205,6 +205,12 @@ impl File {
         Self::new(OpenFile::new(file.into(), options.direct), path)
     }
 
+    /// Returns `true` if the kernel may cache the file in units of more than 4 KiB. A buffered write to a part of
+    /// such a unit loads the rest from the disk.
+    pub fn has_large_pages(&self) -> bool {
+        self.open.has_large_pages()
+    }
+
     /// Returns `true` if the file was opened for direct I/O.
     pub fn is_direct(&self) -> bool {
         self.open.direct

@@ -9,10 +9,12 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use crate::driver::file::{OpenFile, resident_pages};
 use crate::driver::path::c_string;
 use crate::faults::{self, FileOp};
 use crate::file::AllocateMode;
 use crate::fs::FILE_MODE;
+use crate::limits::READ_AHEAD_BYTES_MAX;
 use crate::sys;
 
 /// Magic numbers from `linux/magic.h`. The one for ramfs is in `fs/ramfs/inode.c`.
@@ -71,9 +73,13 @@ pub fn has_online_discard(path: &Path) -> bool {
 /// Truncating a file inside a folio zeroes the rest of that folio, including bytes that are still queued on a
 /// socket. Truncating at a multiple of this size avoids that.
 pub fn folio_bytes_max() -> u64 {
-    let page = sys::page_bytes();
-    // The amount of memory that one page of page table entries maps.
-    page * (page / 8)
+    folio_bytes_with(sys::page_bytes())
+}
+
+/// A folio has at most the memory that one page of page table entries maps, which is 512 MiB with pages of 64 KiB. It
+/// is also no larger than the read-ahead or the write that creates it.
+fn folio_bytes_with(page_bytes: u64) -> u64 {
+    (page_bytes * (page_bytes / 8)).min(READ_AHEAD_BYTES_MAX)
 }
 
 /// Returns the mount points at any depth under `dir`. The result is empty if they cannot be determined.
@@ -108,6 +114,8 @@ pub struct Features {
     pub direct_io: bool,
     /// Whether `fallocate` can both extend a file and reserve space beyond its end.
     pub fallocate: bool,
+    /// Whether the kernel tells this process which pages of a file are cached.
+    pub page_cache_query: bool,
 }
 
 /// Tests that the current user can create, write and sync a file in `dir`, and returns the features of its file
@@ -127,7 +135,9 @@ pub fn probe(dir: &Path) -> io::Result<Features> {
         let (file, block) = (create_unlinked(dir, &path, flags)?, Block([0; _]));
         let fallocate = supports_fallocate(&file, &path);
         unless_full(file.write_all_at(&block.0, 0))?;
-        Ok((file, Features { direct_io: flags != 0, fallocate }))
+        let page_cache_query =
+            resident_pages(&OpenFile::new(file.try_clone()?.into(), flags != 0), 0, 1).is_some();
+        Ok((file, Features { direct_io: flags != 0, fallocate, page_cache_query }))
     };
     let written =
         write(libc::O_DIRECT).or_else(|error| if is_unsupported(&error) { write(0) } else { Err(error) });
@@ -138,7 +148,8 @@ pub fn probe(dir: &Path) -> io::Result<Features> {
             std::fs::read_dir(dir)?.flatten().map(|entry| entry.path()).find(|path| path.is_file());
         let error = existing
             .and_then(|path| File::options().read(true).custom_flags(libc::O_DIRECT).open(path).err());
-        return Ok(Features { direct_io: !error.as_ref().is_some_and(is_unsupported), fallocate: true });
+        let direct_io = !error.as_ref().is_some_and(is_unsupported);
+        return Ok(Features { direct_io, fallocate: true, page_cache_query: true });
     };
     let sync = || {
         faults::check(FileOp::Sync, &path)?;
@@ -158,7 +169,7 @@ pub fn is_probe_leftover(name: &OsStr) -> bool {
 /// Creates a file in `dir` that has no name. It briefly has the name `path` if `O_TMPFILE` is not supported.
 fn create_unlinked(dir: &Path, path: &Path, flags: i32) -> io::Result<File> {
     let mut options = File::options();
-    options.write(true).mode(FILE_MODE);
+    options.read(true).write(true).mode(FILE_MODE);
     options.custom_flags(flags | libc::O_TMPFILE).open(dir).or_else(|_| {
         let opened = options.custom_flags(flags).create_new(true).open(path);
         // The kernel creates the file before it rejects `O_DIRECT`.
@@ -240,6 +251,11 @@ mod tests {
             assert_eq!(volatile_file_system(Path::new("/dev/shm/not/there/yet")).unwrap(), Some("tmpfs"));
         }
         assert_eq!(volatile_file_system(Path::new("/proc")).unwrap(), None);
+    }
+
+    #[test]
+    fn folios_stay_small_with_large_pages() {
+        assert_eq!([4 << 10, 16 << 10, 64 << 10].map(folio_bytes_with), [2 << 20, 32 << 20, 32 << 20]);
     }
 
     #[test]

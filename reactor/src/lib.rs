@@ -76,6 +76,7 @@ mod scheduler;
 pub mod signal;
 #[cfg(feature = "simulator")]
 pub mod sim;
+mod slow_path;
 mod stats;
 pub mod sync;
 mod syncfs;
@@ -93,19 +94,22 @@ pub use blocking_thread::{BlockingThread, use_disk_threads};
 #[cfg(feature = "simulator")]
 pub(crate) use buffer::alignment_of;
 pub use buffer::{FixedBuffer, aligned, fixed_buffer, is_aligned, prefer_huge_pages, read_buffer};
-pub use builder::{Builder, JoinHandle, allowed_cpus};
+pub use builder::{Builder, JoinHandle, allowed_cpus, on_whole_cpuset};
 pub use file::{Commit, File, OpenOptions, SharedFile, SyncMethod};
 pub use free_memory::trim_free_memory;
 pub use knob::Knob;
 pub use net::{DetachedStream, ListenOptions, PortReservation, RecvBuf, Shutdown, TcpListener, TcpStream};
 pub use pool_buffer::{BufferPool, PoolBuffer, ReceiveBuffer};
 pub use scheduler::SchedulingGroup;
+pub use slow_path::SlowPath;
 pub use stats::{LongPolls, Stats, ThreadTimes, stats, take_longest_poll, thread_times, written_file_bytes};
 pub use task::{
     Priority, PriorityBoost, SchedulingContext, Task, boost_priority, scheduling_context, scheduling_group,
     set_scheduling_group, spawn, spawn_in_group, spawn_with_context,
 };
-pub use time::{Elapsed, Instant, Sleep, now, sleep, sleep_until, timeout, wall_clock_ms};
+pub use time::{
+    Elapsed, Instant, Sleep, next_tick, now, sleep, sleep_until, tick, timeout, until_tick, wall_clock_ms,
+};
 
 /// Returns `true` if the time budget of the current loop iteration is used up. A long loop should then await
 /// [`yield_now`].

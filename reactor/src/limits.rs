@@ -10,6 +10,10 @@ pub const TASKS_MAX: usize = 1 << 24;
 pub const RING_ENTRIES: u32 = 1024;
 /// The smallest submission queue to fall back to when the locked memory limit is low.
 pub const RING_ENTRIES_MIN: u32 = 32;
+/// The number of reactors that a process may have besides its shards, including those whose rings are still closing.
+pub const AUXILIARY_REACTORS: u64 = 4;
+/// The fraction (1/N) of the locked memory limit that rings take if they can. All processes of a user share the limit.
+pub const RING_LOCKED_MEMORY_DIVISOR: u64 = 2;
 /// How many times ring setup is retried while the kernel still accounts for the locked memory of closed
 /// rings.
 pub const RING_SETUP_RETRIES_MAX: u32 = 50;
@@ -46,10 +50,18 @@ pub const PIPES_MAX: u64 = 16;
 /// The maximum number of idle pipes that a reactor pools. Additional pipes, up to [`PIPES_MAX`], are closed
 /// after use.
 pub const IDLE_PIPES_MAX: usize = 8;
-/// The requested capacity of a splice pipe in bytes. An unprivileged user may get less.
-pub const PIPE_BYTES: usize = 1 << 20;
-/// The maximum size of one splice from a file to a socket.
+/// The fraction (1/N) of a user's pipe memory that the idle pipes of all reactors may take. Each may pool one pipe.
+pub const IDLE_PIPE_MEMORY_DIVISOR: u64 = 2;
+/// The maximum size of one splice from a file to a socket, and the requested capacity of a pipe.
 pub const SPLICE_BYTES: usize = 256 << 10;
+/// The size of the mappings through which `mincore` inspects a file. This is a multiple of every page size.
+pub const RESIDENCY_WINDOW_BYTES: u64 = 16 << 20;
+/// The maximum number of such mappings that an open file keeps, enough for two readers and their read-ahead.
+pub const RESIDENCY_WINDOWS_PER_FILE: usize = 8;
+/// The maximum number of such mappings that a process keeps: a quarter of the default `vm.max_map_count`.
+pub const RESIDENCY_WINDOWS_MAX: usize = 16 << 10;
+/// The largest unit in which the kernel loads the page cache: a page on ARM64, or a file system block.
+pub const CACHE_UNIT_BYTES_MAX: u64 = 64 << 10;
 /// How far the kernel is assumed to read ahead of a page cache miss.
 pub const READ_AHEAD_BYTES_MAX: u64 = 32 << 20;
 /// How long after a page cache miss its read-ahead is assumed to be in flight.
@@ -70,8 +82,9 @@ pub const FILE_OP_BYTES_MAX: usize = 1 << 30;
 /// has no priorities. The limits therefore exceed the background work that can be in flight, so that a commit always
 /// finds a worker. The kernel starts one only when all others are blocked.
 pub const KERNEL_WORKERS: [u32; 2] = [48, 48];
-/// The number of locks that keep inline sends away from files that are being changed.
-pub const INODE_LOCKS: usize = 1024;
+/// The number of locks that keep inline sends away from files that are being changed. Files that share a
+/// lock cause needless splices, so it far exceeds the writes that hundreds of reactors have in flight.
+pub const INODE_LOCKS: usize = 1 << 16;
 /// How often a change to a file checks whether the inline sends of other threads have returned.
 pub const INODE_LOCK_POLL_INTERVAL: Duration = Duration::from_micros(50);
 /// The maximum number of threads in each worker pool of an epoll reactor. Commits have their own pool.
@@ -151,8 +164,10 @@ pub const TRIM_CHUNK_BYTES: usize = 256 << 10;
 pub const BACKGROUND_THREAD_NICE: i32 = 10;
 /// The fraction (1/N) of the file descriptor limit that is reserved for files.
 pub const RESERVED_DESCRIPTORS_DIVISOR: u64 = 4;
-/// The maximum number of descriptors reserved for files.
-pub const RESERVED_DESCRIPTORS_MAX: u64 = 1024;
+/// The number of descriptors reserved for the files of a few shards, unless that exceeds the fraction.
+pub const RESERVED_DESCRIPTORS: u64 = 1024;
+/// The number of descriptors reserved for the files of each shard, if that is more in total.
+pub const RESERVED_DESCRIPTORS_PER_SHARD: u64 = 64;
 /// The fraction (1/N) of the reserved descriptors that only files opened for writing may use.
 pub const WRITE_RESERVED_DESCRIPTORS_DIVISOR: u64 = 2;
 /// The maximum number of directories that the process can lock during the lifetime of a ring.
@@ -173,7 +188,7 @@ const _: () = {
     assert!(RECV_BUFFERS.is_power_of_two(), "the kernel requires a power-of-two buffer ring");
     assert!(REACTORS_MAX <= u16::MAX as usize + 1, "reactor IDs must fit in a u16");
     assert!(SEND_PARTS_MAX <= 1024 && WRITE_PARTS_MAX <= 1024, "UIO_MAXIOV");
-    assert!(IDLE_PIPES_MAX as u64 <= PIPES_MAX && SPLICE_BYTES <= PIPE_BYTES);
+    assert!(IDLE_PIPES_MAX as u64 <= PIPES_MAX);
     assert!(
         FIXED_BUFFER_BYTES.is_multiple_of(BUFFER_ALIGNMENT)
             && READ_BUFFER_BYTES.is_multiple_of(BUFFER_ALIGNMENT)

@@ -5,13 +5,27 @@ use std::os::fd::{AsRawFd as _, BorrowedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::limits::{
-    BACKGROUND_THREAD_NICE, RESERVED_DESCRIPTORS_DIVISOR, RESERVED_DESCRIPTORS_MAX,
-    WRITE_RESERVED_DESCRIPTORS_DIVISOR,
+    BACKGROUND_THREAD_NICE, RESERVED_DESCRIPTORS, RESERVED_DESCRIPTORS_DIVISOR,
+    RESERVED_DESCRIPTORS_PER_SHARD, WRITE_RESERVED_DESCRIPTORS_DIVISOR,
 };
 use crate::sys;
 
 /// The file descriptor limit set by [`raise_descriptor_limit`].
 static DESCRIPTORS_MAX: AtomicU64 = AtomicU64::new(u64::MAX);
+
+/// The number set by [`set_shard_count`].
+static SHARDS: AtomicU64 = AtomicU64::new(1);
+
+/// Declares how many reactors will serve requests. They divide the user's locked memory and pipe memory, and each
+/// needs descriptors for its files. Call this before starting them.
+pub fn set_shard_count(shards: u32) {
+    SHARDS.store(shards.max(1).into(), Ordering::Relaxed);
+}
+
+/// Returns the number set by [`set_shard_count`], or 1.
+pub(crate) fn shard_count() -> u64 {
+    SHARDS.load(Ordering::Relaxed)
+}
 
 /// Raises the soft file descriptor limit to the hard limit and returns it.
 ///
@@ -34,6 +48,16 @@ pub fn raise_descriptor_limit() -> io::Result<u64> {
 /// Fails if the kernel rejects the seccomp filter.
 pub fn forbid_io_uring() -> io::Result<()> {
     forbid_system_call(libc::SYS_io_uring_setup)
+}
+
+/// Like [`forbid_io_uring`], for `cachestat`, which Linux lacks before 6.5.
+pub fn forbid_cachestat() -> io::Result<()> {
+    forbid_system_call(sys::CACHESTAT)
+}
+
+/// Like [`forbid_io_uring`], for `mincore`, which systemd's `@system-service` lacks.
+pub fn forbid_mincore() -> io::Result<()> {
+    forbid_system_call(libc::SYS_mincore)
 }
 
 /// Like [`forbid_io_uring`], for the system call with this number.
@@ -135,11 +159,12 @@ impl DescriptorTier {
     /// Classifies a descriptor. The kernel assigns the lowest free number, so the number indicates how many
     /// are in use.
     pub(crate) fn of(descriptor: i32) -> DescriptorTier {
-        Self::with_limit(descriptors_max(), descriptor)
+        Self::with_limit(descriptors_max(), shard_count(), descriptor)
     }
 
-    fn with_limit(limit: u64, descriptor: i32) -> DescriptorTier {
-        let for_files = (limit / RESERVED_DESCRIPTORS_DIVISOR).min(RESERVED_DESCRIPTORS_MAX);
+    fn with_limit(limit: u64, shards: u64, descriptor: i32) -> DescriptorTier {
+        let wanted = RESERVED_DESCRIPTORS.max(shards * RESERVED_DESCRIPTORS_PER_SHARD);
+        let for_files = (limit / RESERVED_DESCRIPTORS_DIVISOR).min(wanted);
         let for_writes = for_files / WRITE_RESERVED_DESCRIPTORS_DIVISOR;
         match u64::try_from(descriptor) {
             Ok(descriptor) if descriptor >= limit - for_writes => DescriptorTier::WritesOnly,
@@ -162,10 +187,13 @@ mod tests {
 
     #[test]
     fn descriptor_tiers_reserve_top_of_range_for_files() {
-        for (limit, connections, reads) in
-            [(4096, 3072, 3584), (1024, 768, 896), (1_000_000, 998_976, 999_488)]
-        {
-            let tier = |descriptor| DescriptorTier::with_limit(limit, descriptor);
+        for (limit, shards, connections, reads) in [
+            (4096, 192, 3072, 3584),
+            (1024, 2, 768, 896),
+            (1_000_000, 2, 998_976, 999_488),
+            (1_000_000, 192, 987_712, 993_856),
+        ] {
+            let tier = |descriptor| DescriptorTier::with_limit(limit, shards, descriptor);
             assert_eq!([0, limit as i32 / 2 - 1].map(tier), [DescriptorTier::Unrestricted; 2]);
             assert_eq!([limit as i32 / 2, connections - 1].map(tier), [DescriptorTier::Scarce; 2]);
             assert_eq!([connections, reads - 1].map(tier), [DescriptorTier::FilesOnly; 2]);

@@ -3,6 +3,9 @@
 use std::io;
 use std::time::Duration;
 
+/// The number of `cachestat` on all architectures.
+pub(crate) const CACHESTAT: libc::c_long = 451;
+
 /// The kernel's `struct __kernel_timespec`.
 #[repr(C)]
 pub(crate) struct KernelTime {

@@ -31,6 +31,8 @@ pub(crate) struct ShardAffinity {
 /// The resources that the process may use.
 pub(crate) struct Machine {
     cpus: Vec<Cpu>,
+    /// The other CPUs of the cpuset, such as those in `isolcpus`. Shards use them only if `cpus` lists them.
+    isolated: Vec<Cpu>,
     /// The number of CPUs, or the CPU quota of the cgroup if that is lower.
     parallelism: u32,
     memory_bytes: Option<u64>,
@@ -39,8 +41,12 @@ pub(crate) struct Machine {
 impl Machine {
     /// Inspects the machine. The calling thread must not be pinned.
     pub(crate) fn detect() -> Self {
+        let inherited: CpuList = reactor::allowed_cpus().into_iter().collect();
+        let cpuset = reactor::on_whole_cpuset(reactor::allowed_cpus).unwrap_or_default();
+        let isolated: CpuList = cpuset.into_iter().filter(|id| !inherited.0.contains(id)).collect();
         Self {
-            cpus: topology::read_cpus(Path::new(SYSFS), &reactor::allowed_cpus().into_iter().collect()),
+            cpus: topology::read_cpus(Path::new(SYSFS), &inherited),
+            isolated: topology::read_cpus(Path::new(SYSFS), &isolated),
             parallelism: available_cores(),
             memory_bytes: host_memory::usable_bytes(),
         }
@@ -90,17 +96,21 @@ impl Machine {
         if !server.pin_cores.unwrap_or_else(|| server.cpus.is_some() || self.is_filled_by(config)) {
             return Vec::new();
         }
-        let is_listed = |cpu: &Cpu| server.cpus.as_ref().is_none_or(|list| list.0.contains(&cpu.id));
-        let cpus: Vec<Cpu> = self.cpus.iter().copied().filter(is_listed).collect();
+        let cpus: Vec<Cpu> = match &server.cpus {
+            Some(list) => self.cpuset().filter(|cpu| list.0.contains(&cpu.id)).collect(),
+            None => self.cpus.clone(),
+        };
         let disk_nodes: Vec<_> = server
             .data_dirs
             .iter()
             .map(|dir| topology::disk_node(Path::new(SYSFS), Path::new(dir)))
             .collect();
         let affinity = |cpu: Cpu| {
-            let is_numa = self.cpus.iter().any(|other| other.node != cpu.node);
-            let near = self.cpus.iter().filter(|other| is_numa && other.node == cpu.node);
-            ShardAffinity { cpu: Some(cpu.id), worker_cpus: near.map(|other| other.id).collect() }
+            let is_numa = self.cpuset().any(|other| other.node != cpu.node);
+            // The workers of all isolated shards would overload the few CPUs that the process has inherited.
+            let own = self.isolated.iter().find(|isolated| **isolated == cpu);
+            let near = self.cpus.iter().filter(|other| (is_numa || own.is_some()) && other.node == cpu.node);
+            ShardAffinity { cpu: Some(cpu.id), worker_cpus: near.chain(own).map(|other| other.id).collect() }
         };
         placement::place(&cpus, shard_count(config) as usize, &disk_nodes).into_iter().map(affinity).collect()
     }
@@ -124,6 +134,11 @@ impl Machine {
         )
     }
 
+    /// Returns every CPU to which the kernel lets the process pin a thread.
+    fn cpuset(&self) -> impl Iterator<Item = Cpu> {
+        self.cpus.iter().chain(&self.isolated).copied()
+    }
+
     /// Returns whether the shards take all CPUs that suit them. Otherwise other processes probably use the rest, and
     /// only the kernel knows which CPUs are free: brokers in separate containers cannot see each other.
     fn is_filled_by(&self, config: &BrokerConfig) -> bool {
@@ -133,7 +148,7 @@ impl Machine {
 
     fn check_cpus(&self, config: &BrokerConfig) -> Result<(), ConfigError> {
         let Some(list) = &config.server.cpus else { return Ok(()) };
-        let allowed: CpuList = self.cpus.iter().map(|cpu| cpu.id).collect();
+        let allowed: CpuList = self.cpuset().map(|cpu| cpu.id).collect();
         let reason = if config.server.pin_cores == Some(false) {
             "a CPU list has no effect with cores.pin=false; remove one of the two".to_owned()
         } else if !list.0.is_subset(&allowed.0) {
@@ -171,8 +186,14 @@ pub(crate) fn shard_count(config: &BrokerConfig) -> u32 {
     (cores / config.disk_count()).max(1) * config.disk_count()
 }
 
-/// Returns the number of CPUs that this process can keep busy.
-pub(crate) fn available_cores() -> u32 {
+/// Returns the number of CPUs that the shards can keep busy, which includes isolated ones if `cpus` is set.
+pub(crate) fn usable_cores(config: &BrokerConfig) -> u32 {
+    let in_cpuset = config.server.cpus.as_ref().and_then(|_| reactor::on_whole_cpuset(available_cores));
+    in_cpuset.unwrap_or_else(available_cores)
+}
+
+/// Returns the number of CPUs that the calling thread's affinity and the CPU quota allow.
+fn available_cores() -> u32 {
     std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32)
 }
 

@@ -51,7 +51,7 @@ use reactor::{Builder, JoinHandle, Priority};
 use storage::Disk;
 
 use crate::limits;
-use crate::machine::{Machine, ShardAffinity, available_cores, shard_count};
+use crate::machine::{Machine, ShardAffinity, shard_count, usable_cores};
 use bring_up::{Spawner, Started, bring_up, load_security};
 use disk_watchdog::Heartbeat;
 use error::StartError;
@@ -77,6 +77,7 @@ impl Broker {
     /// # Errors
     /// Fails if the I/O backend, a directory or a security setting is unusable.
     pub fn prepare(config: &mut BrokerConfig) -> Result<Vec<String>, StartError> {
+        reactor::process::set_shard_count(shard_count(config));
         let mut warnings = Vec::from_iter(io_backend::select(config)?);
         warnings.extend(directories::prepare_all(config)?);
         warnings.extend(check::warnings(config, shard_count(config)));

@@ -114,6 +114,20 @@ fn single_shard_is_pinned_only_to_a_listed_cpu() {
 }
 
 #[test]
+fn listed_cpu_need_not_be_in_the_inherited_affinity() {
+    let [inherited, isolated, ..] = reactor::allowed_cpus()[..] else { return };
+    let test = move || async move {
+        let broker = Broker::spawn(&["cores=2", &format!("cpus={inherited},{isolated}")]);
+        assert_eq!(allowed_cpus(&broker, "control"), inherited.to_string());
+        assert!(
+            ["shard-0", "shard-1"].iter().any(|shard| allowed_cpus(&broker, shard) == isolated.to_string())
+        );
+        assert!(!broker.log().contains("can use only 1;"), "{}", broker.log());
+    };
+    reactor::Builder::new("pinned").cpu(Some(inherited)).spawn(test).unwrap().join().unwrap();
+}
+
+#[test]
 fn low_memory_limit_shrinks_the_pools_but_admits_large_batches() {
     let mut broker = Broker::spawn(&["cores=2", "message.max.bytes=8000000"]);
     let limits = |broker: &Broker| metrics::samples(broker, "corelane_memory_limit_bytes");

@@ -1,4 +1,5 @@
-//! Tests startup on hosts that lack `io_uring` or `fallocate`, and that `serve --check` predicts a failed start.
+//! Tests startup on hosts that lack or limit `io_uring`, `fallocate` or other system calls, and that `serve --check`
+//! predicts a failed start.
 
 use std::fs;
 use std::path::Path;
@@ -36,6 +37,29 @@ fn assert_reports_backend(broker: &Broker, name: &str) {
     );
     let text = status(broker, &[]);
     assert!(text.contains(&format!("at {}, 1 shard, {name}", broker.bootstrap())), "{text}");
+}
+
+/// Asserts that the log, the metrics and both forms of `status` report a slow path whose reason contains `cause`.
+fn assert_reports_slow_path(broker: &Broker, name: &str, cause: &str) {
+    assert!(broker.log().contains(cause), "{}", broker.log());
+    assert!(takes_slow_path(broker, name));
+    let text = status(broker, &[]);
+    assert!(text.lines().any(|line| line.starts_with("  slow path: ") && line.contains(cause)), "{text}");
+    let report: serde_json::Value = serde_json::from_str(&status(broker, &["--json"])).unwrap();
+    assert!(report["brokers"][0]["slow_paths"].as_array().unwrap().iter().any(|path| path["path"] == name));
+}
+
+fn takes_slow_path(broker: &Broker, name: &str) -> bool {
+    metrics::get(broker, "/metrics").1.contains(&format!("corelane_slow_path{{path=\"{name}\"}} 1"))
+}
+
+/// Starts eight shards on a kernel that charges rings to a limit of `limit_kib`, of which others use `taken_kib`.
+fn spawn_with_locked_memory(dir: &Path, limit_kib: u32, taken_kib: u32) -> Broker {
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/integration/charge_rings.c");
+    let library = dir.join(format!("{limit_kib}-{taken_kib}.so"));
+    let (limit, taken) = (format!("-DLIMIT_KIB={limit_kib}"), format!("-DTAKEN_KIB={taken_kib}"));
+    mounts::run("cc", &["-shared", "-fPIC", &limit, &taken, "-o"], &[&library, &source]).unwrap();
+    Broker::spawn_in(None, &[("LD_PRELOAD", &library)], &["cores=8", "commit.log.bytes=8388608"])
 }
 
 fn assert_records_survive_a_kill(broker: &mut Broker) {
@@ -77,9 +101,63 @@ fn broker_falls_back_to_epoll_if_io_uring_is_blocked() {
         let mut broker = Broker::spawn(&SMALL);
         assert!(broker.log().lines().any(|line| line.contains(FALLBACK_WARNING) && line.contains("seccomp")));
         assert_reports_backend(&broker, "epoll");
+        assert_reports_slow_path(&broker, "epoll", "seccomp");
         broker.set("io.backend=epoll");
         assert_records_survive_a_kill(&mut broker);
-        assert!(!broker.log().contains("io_uring"));
+        assert!(!broker.log().contains("io_uring") && !takes_slow_path(&broker, "epoll"));
+    });
+}
+
+#[test]
+fn lack_of_locked_memory_shrinks_the_rings_and_then_falls_back_to_epoll() {
+    if reactor::Backend::probe_io_uring().is_err() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    for (limit_kib, taken_kib, path, cause) in [
+        (512, 0, "small_rings", "only 512 KiB of memory may be locked"),
+        (64, 0, "epoll", "but the limit is 64 KiB"),
+        (512, 448, "epoll", "some shards use the epoll I/O backend"),
+    ] {
+        let mut broker = spawn_with_locked_memory(dir.path(), limit_kib, taken_kib);
+        assert_reports_slow_path(&broker, path, cause);
+        assert_eq!(takes_slow_path(&broker, "epoll"), path == "epoll");
+        assert_records_survive_a_kill(&mut broker);
+    }
+}
+
+#[test]
+fn broker_reports_that_it_cannot_query_the_page_cache() {
+    let test = || {
+        reactor::process::forbid_cachestat().unwrap();
+        assert!(!takes_slow_path(&Broker::spawn(&SMALL), "no_page_cache_query"));
+        reactor::process::forbid_mincore().unwrap();
+        let mut broker = Broker::spawn(&SMALL);
+        assert_reports_slow_path(&broker, "no_page_cache_query", "allow mincore");
+        assert_records_survive_a_kill(&mut broker);
+    };
+    std::thread::spawn(test).join().unwrap();
+}
+
+#[test]
+fn status_names_the_slow_paths_of_every_node() {
+    let faults = Faults::none();
+    faults.set(&["allocate * EOPNOTSUPP"]);
+    let mut ports = [free_port(), free_port()];
+    ports.sort_unstable();
+    let cluster = format!("cluster=127.0.0.1:{},127.0.0.1:{}", ports[0], ports[1]);
+    let settings = [&cluster, SMALL[0], SMALL[1]];
+    let nodes = [
+        Broker::launch(ports[0], None, &[], &settings),
+        Broker::launch(ports[1], None, &faults.env(), &settings),
+    ];
+    nodes.iter().for_each(Broker::wait_ready);
+    eventually("status shows a healthy cluster and the slow path of the second node", || {
+        let report: serde_json::Value =
+            serde_json::from_str(&status(&nodes[0], &["--json"])).unwrap_or_default();
+        let is_slow =
+            |node: usize| report["brokers"][node]["slow_paths"].to_string().contains("no_fallocate");
+        report["health"] == "healthy" && !is_slow(0) && is_slow(1)
     });
 }
 
@@ -119,6 +197,7 @@ fn file_system_without_fallocate_works_and_keeps_its_reserves() {
     faults.set(&["allocate * EOPNOTSUPP"]);
     let mut broker = Broker::spawn_in(None, &faults.env(), &SMALL);
     assert_eq!(broker.log().matches("without fallocate").count(), 1);
+    assert_reports_slow_path(&broker, "no_fallocate", "without fallocate");
     assert_records_survive_a_kill(&mut broker);
     assert!(!broker.log().contains("failed to preallocate") && !broker.log().contains("torn write"));
     for file in ["shard-0/checkpoint-0", "shard-0/reserve", "metadata/00000000000000000000.log"] {

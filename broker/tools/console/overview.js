@@ -110,6 +110,12 @@ export function overview() {
     ],
     { tools: [internalTopicsNote()], narrow: ["state", "free_bytes"] },
   );
+  const slowPaths = table("Slow paths", [
+    "broker",
+    "path",
+    { key: "reason", show: (row) => h("span", { class: "wrapped" }, row.reason) },
+  ]);
+  slowPaths.hidden = true;
   const busiest = table(
     "Busiest topics",
     [{ key: "topic", show: (row) => link("topics", row.topic) }, ...RATE_COLUMNS],
@@ -155,6 +161,9 @@ export function overview() {
     protocols.hidden = !status.protocols?.length;
     protocols.show(status.protocols?.filter(isUsed) ?? []);
     brokers.show(status.brokers);
+    const taken = status.brokers.flatMap((row) => (row.slow_paths ?? []).map((path) => ({ broker: row.broker, ...path })));
+    slowPaths.hidden = !taken.length;
+    slowPaths.show(taken);
     cores.show(status.cores);
     busiest.hidden = !status.busiest_topics;
     busiest.show(status.busiest_topics ?? []);
@@ -173,6 +182,7 @@ export function overview() {
         charts.map(([node]) => node),
       ),
       brokers,
+      slowPaths,
       h("div", { class: "charts" }, busiest, cores),
     ],
     refresh: (read) => Promise.all([refreshStatus(read), refreshCharts()]),

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use super::inode::{self, Inode, InodeGuard};
+use super::residency::{self, Windows};
 use crate::blocking_thread::{BlockingThread, DiskThreads, current_disk, for_current_disk};
 use crate::executor;
 use crate::limits::{READ_AHEAD_BYTES_MAX, READ_AHEAD_TIME_MAX, TRUNCATIONS_MAX};
@@ -31,6 +32,7 @@ pub(crate) struct OpenFile {
     is_slow_to_close: AtomicBool,
     /// Whether `mincore` reports the true residency of the file's pages.
     has_mincore: OnceLock<bool>,
+    windows: Windows,
     /// The handle, if the file is on a simulated disk.
     #[cfg(feature = "simulator")]
     pub(crate) simulated: Option<crate::sim::disk::Handle>,
@@ -52,6 +54,7 @@ impl OpenFile {
             inode: OnceLock::new(),
             is_slow_to_close: AtomicBool::new(false),
             has_mincore: OnceLock::new(),
+            windows: Windows::default(),
             #[cfg(feature = "simulator")]
             simulated: None,
         }
@@ -88,6 +91,11 @@ impl OpenFile {
         self.inode().is_none_or(Inode::owns_pages)
     }
 
+    /// Returns `true` if the kernel may load the file into the page cache in units of more than 4 KiB.
+    pub(crate) fn has_large_pages(&self) -> bool {
+        self.inode().is_some_and(Inode::has_large_pages)
+    }
+
     /// Keeps inline sends away from the file for the duration of a buffered write or a truncation.
     pub(crate) async fn lock_for_change(&self) -> Option<InodeGuard> {
         let inode = self.contended_inode()?;
@@ -113,6 +121,8 @@ impl Drop for OpenFile {
     /// cheaper than a worker and its wake-up.
     fn drop(&mut self) {
         let Some(descriptor) = self.descriptor.take() else { return };
+        // A mapping that outlived the descriptor would close the file on this thread.
+        self.windows = Windows::default();
         if !*self.is_slow_to_close.get_mut() && link_count(&descriptor).is_some_and(|links| links > 0) {
             return drop(descriptor);
         }
@@ -284,42 +294,13 @@ pub(crate) fn is_cached(file: &OpenFile, position: u64, length: u64) -> bool {
     if let Some(handle) = &file.simulated {
         return handle.is_cached(&(position as usize..(position + length) as usize));
     }
-    resident_pages(file, position, length)
-        .or_else(|| has_mincore(file).then(|| resident_pages_by_mapping(file, position, length))?)
-        .is_some_and(|resident| resident >= spanned_pages(position, length))
+    resident_pages(file, position, length).is_some_and(|resident| resident >= spanned_pages(position, length))
 }
 
 /// Returns the number of pages that a range touches.
 fn spanned_pages(position: u64, length: u64) -> u64 {
     let page_bytes = sys::page_bytes();
     (position + length).div_ceil(page_bytes) - position / page_bytes
-}
-
-/// Returns `false` if `mincore` reports every page as resident, even beyond the end of the file. It does so for a
-/// process that neither owns the file nor may write to it.
-fn has_mincore(file: &OpenFile) -> bool {
-    const BEYOND_ANY_FILE: u64 = 1 << 50;
-    *file.has_mincore.get_or_init(|| resident_pages_by_mapping(file, BEYOND_ANY_FILE, 1) == Some(0))
-}
-
-/// Like [`resident_pages`], but uses `mincore`, which is slower and exists in every kernel.
-fn resident_pages_by_mapping(file: &OpenFile, position: u64, length: u64) -> Option<u64> {
-    let mut pages = vec![0u8; spanned_pages(position, length) as usize];
-    let page_bytes = sys::page_bytes();
-    let (start, bytes) =
-        ((position / page_bytes * page_bytes) as libc::off_t, pages.len() * page_bytes as usize);
-    // SAFETY: This creates a new mapping, which is never dereferenced.
-    let mapping = unsafe {
-        libc::mmap(std::ptr::null_mut(), bytes, libc::PROT_READ, libc::MAP_SHARED, file.raw(), start)
-    };
-    if mapping == libc::MAP_FAILED {
-        return None;
-    }
-    // SAFETY: `pages` has a byte for each page of the mapping.
-    let code = unsafe { libc::mincore(mapping, bytes, pages.as_mut_ptr()) };
-    // SAFETY: The arguments describe the mapping created above.
-    unsafe { libc::munmap(mapping, bytes) };
-    (code == 0).then(|| pages.iter().filter(|page| *page & 1 == 1).count() as u64)
 }
 
 /// Returns `true` if reading the byte at `position` would not block, which includes the end of the file.
@@ -332,32 +313,13 @@ fn is_readable_now(file: &OpenFile, position: u64) -> bool {
     count >= 0
 }
 
-/// Returns how many pages of a range are in the page cache, or `None` if `cachestat` (Linux 6.5) is
-/// unavailable, is not permitted, or cannot see the file's pages.
-fn resident_pages(file: &OpenFile, position: u64, length: u64) -> Option<u64> {
-    #[repr(C)]
-    struct Range {
-        position: u64,
-        length: u64,
-    }
-    #[repr(C)]
-    #[derive(Default)]
-    struct CacheStat {
-        pages: u64,
-        dirty: u64,
-        writeback: u64,
-        evicted: u64,
-        recently_evicted: u64,
-    }
-    const CACHESTAT: libc::c_long = 451;
-    if !file.owns_pages() {
-        return None;
-    }
-    let range = Range { position, length };
-    let mut cached = CacheStat::default();
-    // SAFETY: Both structs match the layout that cachestat(2) expects, and outlive the call.
-    let code = unsafe { libc::syscall(CACHESTAT, file.raw(), &raw const range, &raw mut cached, 0) };
-    (code == 0).then_some(cached.pages)
+/// Returns how many pages of a range are in the page cache, or `None` if the kernel does not tell.
+pub(crate) fn resident_pages(file: &OpenFile, position: u64, length: u64) -> Option<u64> {
+    let counted = file.owns_pages().then(|| residency::cachestat(file.raw(), position, length)).flatten();
+    counted.or_else(|| {
+        let has_mincore = *file.has_mincore.get_or_init(|| residency::has_mincore(file.raw()));
+        has_mincore.then(|| file.windows.cached_pages(file.raw(), position..position + length))?
+    })
 }
 
 #[cfg(test)]
@@ -374,8 +336,8 @@ mod tests {
         file.write_all_at(&vec![1; 2 * page_bytes as usize], 1 << 22).unwrap();
         let file = OpenFile::new(file.into(), false);
         assert!(is_cached(&file, (1 << 22) + 100, page_bytes) && !is_cached(&file, (1 << 22) - 1, 100));
-        assert_eq!(resident_pages_by_mapping(&file, (1 << 22) - 1, page_bytes + 2), Some(2));
-        assert!(has_mincore(&file));
+        assert_eq!(file.windows.cached_pages(file.raw(), (1 << 22) - 1..(1 << 22) + page_bytes + 1), Some(2));
+        assert!(residency::has_mincore(file.raw()));
     }
 
     #[test]

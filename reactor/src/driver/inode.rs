@@ -11,6 +11,7 @@ use std::os::fd::RawFd;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::limits::{INODE_LOCK_POLL_INTERVAL, INODE_LOCKS};
+use crate::sys;
 
 /// One change in a lock's counter. The lower half counts inline sends.
 const CHANGE: u64 = 1 << 32;
@@ -35,6 +36,7 @@ enum FileSystem {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Inode {
     file_system: FileSystem,
+    has_large_pages: bool,
     lock: &'static AtomicU64,
 }
 
@@ -53,7 +55,13 @@ impl Inode {
         };
         let hash = (status.st_ino ^ status.st_dev << 32).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;
         let lock = &LOCKS[hash as usize % INODE_LOCKS];
-        Some(Self { file_system: FILE_SYSTEMS.try_with(cached).ok()?, lock })
+        let has_large_pages = status.st_blksize > 4096 || sys::page_bytes() > 4096;
+        Some(Self { file_system: FILE_SYSTEMS.try_with(cached).ok()?, has_large_pages, lock })
+    }
+
+    /// Returns `true` if a page or a block of the file has more than 4 KiB.
+    pub(crate) fn has_large_pages(self) -> bool {
+        self.has_large_pages
     }
 
     /// Returns `true` if the file's pages are known to be cached under this inode. Otherwise `sync_file_range` and
@@ -135,7 +143,7 @@ mod tests {
     #[test]
     fn change_and_inline_send_exclude_each_other() {
         static LOCK: AtomicU64 = AtomicU64::new(0);
-        let inode = Inode { file_system: FileSystem::Xfs, lock: &LOCK };
+        let inode = Inode { file_system: FileSystem::Xfs, has_large_pages: false, lock: &LOCK };
         let main = || async move {
             let send = inode.try_lock_for_send().unwrap();
             let mut change = Box::pin(inode.lock_for_change());

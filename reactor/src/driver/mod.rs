@@ -18,6 +18,7 @@ pub(crate) mod parts;
 pub(crate) mod path;
 pub(crate) mod pipe;
 pub(crate) mod recv_buffers;
+mod residency;
 pub(crate) mod send_file;
 
 use std::cell::RefCell;
@@ -36,6 +37,7 @@ use io_uring::types::FsyncFlags;
 use crate::file::AllocateMode;
 use crate::late_writes::LateWriteGuard;
 use crate::pool_buffer::PoolBuffer;
+use crate::slow_path::SlowPath;
 use crate::stats::Stats;
 use crate::wake::WakeState;
 use crate::{Backend, epoll, ring};
@@ -80,10 +82,20 @@ pub(crate) enum Driver {
 impl Driver {
     /// Creates a driver for the calling thread.
     pub(crate) fn new(shared: &'static WakeState, options: &DriverOptions) -> io::Result<Self> {
-        match options.backend.unwrap_or_else(Backend::process_default) {
-            Backend::IoUring => ring::Driver::new(shared, options).map(Self::Ring),
-            Backend::Epoll => epoll::Driver::new(shared, options).map(Self::Epoll),
+        let may_fall_back = options.backend.is_none() && Backend::may_fall_back();
+        // A failed ring setup takes a second, so the reactors after the first one do not try.
+        let has_fallen_back = may_fall_back && SlowPath::Epoll.reason().is_some();
+        if options.backend.unwrap_or_else(Backend::process_default) == Backend::IoUring && !has_fallen_back {
+            match ring::Driver::new(shared, options) {
+                Err(error) if may_fall_back && error.kind() == io::ErrorKind::OutOfMemory => {
+                    shared.set_ring_descriptor(-1);
+                    SlowPath::Epoll
+                        .report(|| format!("some shards use the epoll I/O backend, because {error}"));
+                }
+                driver => return driver.map(Self::Ring),
+            }
         }
+        epoll::Driver::new(shared, options).map(Self::Epoll)
     }
 
     /// Returns the simulator's driver, or `None` on a real reactor.

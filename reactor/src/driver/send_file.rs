@@ -127,7 +127,7 @@ async fn send_through_pipe(
     let _permit = permits.acquire(1).await;
     let pipe = executor::with(|reactor| reactor.driver().pipes().take())?;
     let fill =
-        executor::with(|reactor| reactor.driver().fill(file, position, &pipe, count.min(pipe.capacity)));
+        executor::with(|reactor| reactor.driver().fill(file, position, &pipe, count.min(pipe.capacity())));
     let filled = completion_result(fill.await.result)?;
     if filled == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());

@@ -235,7 +235,9 @@ fn send_parts(socket: &Socket, parts: &mut SendParts) -> i32 {
 fn drain(pipe: &Pipe, socket: &Socket) -> i32 {
     let (from, to, no_offset) = (pipe.read_end(), socket.raw(), ptr::null_mut());
     // SAFETY: No offsets are passed.
-    result_of(unsafe { libc::splice(from, no_offset, to, no_offset, pipe.capacity, libc::SPLICE_F_NONBLOCK) })
+    result_of(unsafe {
+        libc::splice(from, no_offset, to, no_offset, pipe.capacity(), libc::SPLICE_F_NONBLOCK)
+    })
 }
 
 /// Starts to connect, or returns the result of the attempt that an earlier call started.

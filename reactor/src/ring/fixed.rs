@@ -10,9 +10,11 @@ use std::sync::Arc;
 use io_uring::opcode;
 
 use super::Driver;
+use super::locked_memory::{self, REMEDY};
 use crate::driver::fixed::{BufferKind, ChunkRequest, Region};
 use crate::driver::ops::{Op, OpResources};
 use crate::limits::FIXED_BUFFERS;
+use crate::slow_path::SlowPath;
 
 /// The index of the write region in the ring's registered buffer table.
 pub(crate) const INDEX: u16 = 0;
@@ -38,8 +40,14 @@ impl Driver {
         self.registered.get_or_init(|| {
             let span = region.span(0..FIXED_BUFFERS);
             // SAFETY: The driver keeps the region alive until the ring is closed.
-            let result = unsafe { self.ring.borrow().submitter().register_buffers(&[span]) };
-            result.ok().map(|()| region.clone())
+            let register = || unsafe { self.ring.borrow().submitter().register_buffers(&[span]) };
+            if locked_memory::claim_registration() && register().is_ok() {
+                return Some(region.clone());
+            }
+            SlowPath::UnregisteredBuffers.report(|| {
+                format!("some shards cannot lock their write buffers, so large writes take more CPU time: {REMEDY}")
+            });
+            None
         });
     }
 

@@ -10,6 +10,7 @@
 
 mod file;
 mod fixed;
+mod locked_memory;
 mod mesh;
 mod net;
 mod path;
@@ -36,7 +37,7 @@ use crate::limits::{LOCKED_DIRS_MAX, SHUTDOWN_DRAIN_TIMEOUT};
 use crate::stats::Stats;
 use crate::time;
 use crate::wake::WakeState;
-pub(crate) use setup::probe;
+pub(crate) use setup::{divide_locked_memory, probe};
 
 /// The `user_data` bit that marks completions that belong to no operation.
 const SPECIAL: u64 = 1 << 63;

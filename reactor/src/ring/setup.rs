@@ -4,9 +4,14 @@ use std::io;
 
 use io_uring::{EnterFlags, IoUring};
 
+use super::locked_memory::{self, REMEDY};
 use crate::driver::Wait;
 use crate::driver::recv_buffers::RecvBuffers;
-use crate::limits::{KERNEL_WORKERS, RING_ENTRIES_MIN, RING_SETUP_RETRIES_MAX, RING_SETUP_RETRY_DELAY};
+use crate::limits::{
+    AUXILIARY_REACTORS, KERNEL_WORKERS, RING_ENTRIES_MIN, RING_SETUP_RETRIES_MAX, RING_SETUP_RETRY_DELAY,
+};
+use crate::process;
+use crate::slow_path::SlowPath;
 use crate::sys::{self, KernelTime};
 
 /// The kernel's `struct io_uring_getevents_arg`.
@@ -20,11 +25,12 @@ struct WaitArgument {
 
 /// Creates a ring and its receive buffers for the calling thread. Errors include advice for the operator.
 ///
-/// Ring memory counts against the user's locked memory limit. If the limit is too low, a smaller ring is
-/// used, which only means more frequent submissions. If even the smallest ring does not fit, setup is retried
-/// for a while, because recently closed rings (of a killed process, for example) may still be counted.
+/// Ring memory counts against the user's locked memory limit. If other processes have taken the ring's share, a
+/// smaller ring is used, which only means more frequent submissions. If even the smallest ring does not fit, setup is
+/// retried for a while, because recently closed rings (of a killed process, for example) may still be counted.
 pub(super) fn build(entries: u32) -> io::Result<(IoUring, RecvBuffers)> {
     let is_out_of_memory = |error: &io::Error| error.raw_os_error() == Some(libc::ENOMEM);
+    let entries = entries.min(locked_memory::ring_entries_max());
     let (mut size, mut retries) = (entries, 0);
     let (ring, recv_buffers) = loop {
         match try_build(size) {
@@ -39,6 +45,11 @@ pub(super) fn build(entries: u32) -> io::Result<(IoUring, RecvBuffers)> {
     if !ring.params().is_feature_nodrop() || !ring.params().is_feature_ext_arg() {
         return Err(with_advice(io::Error::from_raw_os_error(libc::EINVAL)));
     }
+    if size < entries {
+        SlowPath::SmallRings.report(|| {
+            format!("a queue of io_uring has {size} entries instead of {entries}, because this user has no locked memory left: {REMEDY}")
+        });
+    }
     let mut workers = KERNEL_WORKERS;
     ring.submitter().register_iowq_max_workers(&mut workers)?;
     Ok((ring, recv_buffers))
@@ -48,6 +59,13 @@ pub(super) fn build(entries: u32) -> io::Result<(IoUring, RecvBuffers)> {
 pub(crate) fn probe() -> io::Result<()> {
     let ring_and_buffers = build(RING_ENTRIES_MIN)?;
     enter(&ring_and_buffers.0, 0, Wait::No, 0).map_err(with_advice)
+}
+
+/// See [`Backend::divide_locked_memory`](crate::Backend::divide_locked_memory).
+pub(crate) fn divide_locked_memory() -> io::Result<Option<String>> {
+    locked_memory::divide(process::shard_count() + AUXILIARY_REACTORS, || {
+        try_build(RING_ENTRIES_MIN).map(drop)
+    })
 }
 
 /// Returns the flag that keeps a sleep in the ring from counting as I/O wait, or 0 before Linux 6.15.
@@ -86,7 +104,7 @@ fn with_advice(error: io::Error) -> io::Error {
              seccomp profile and set the sysctl kernel.io_uring_disabled to 0"
         }
         Some(libc::EINVAL) => "this kernel's io_uring is too old: Linux 6.1 or newer is needed",
-        Some(libc::ENOMEM) => "no memory may be locked for io_uring: raise the limit (ulimit -l)",
+        Some(libc::ENOMEM) => &format!("this user has no locked memory left for io_uring: {REMEDY}"),
         _ => return error,
     };
     io::Error::new(error.kind(), format!("{advice} ({error})"))

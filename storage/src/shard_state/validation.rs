@@ -11,11 +11,11 @@
 use std::ops::Range;
 
 use reactor::Instant;
-use reactor::limits::READ_AHEAD_BYTES_MAX;
+use reactor::limits::{CACHE_UNIT_BYTES_MAX, READ_AHEAD_BYTES_MAX};
 
 use super::holes::Holes;
 use super::reader_positions::ReaderPositions;
-use crate::limits::{BLOCK, HOLES_MAX, REFILLED_HOLE_BYTES_MAX, VALIDATED_RANGES_MAX, VALIDATION_TTL};
+use crate::limits::{HOLES_MAX, REFILLED_HOLE_BYTES_MAX, VALIDATED_RANGES_MAX, VALIDATION_TTL};
 use crate::log_state::batch_range::BatchRange;
 
 /// The validation state of one segment.
@@ -124,10 +124,10 @@ impl Validation {
     }
 }
 
-/// Returns the bytes that a buffered read of `range` may load from the disk: also the rest of its first page, and
-/// whatever the kernel reads ahead.
+/// Returns the bytes that a buffered read of `range` may load from the disk: also the rest of its first page or
+/// file system block, and whatever the kernel reads ahead.
 pub(crate) fn may_load(range: Range<u64>) -> Range<u64> {
-    range.start / BLOCK * BLOCK..range.end + READ_AHEAD_BYTES_MAX
+    range.start / CACHE_UNIT_BYTES_MAX * CACHE_UNIT_BYTES_MAX..range.end + READ_AHEAD_BYTES_MAX
 }
 
 /// Disjoint ranges in ascending order.
@@ -217,6 +217,17 @@ mod tests {
         assert!(!survives(MIB..2 * MIB, START, MIB + 1));
         assert!(!survives(0..100, START, 2 * MIB), "readahead would load the evicted page");
         assert!(!survives(MIB..2 * MIB, START + VALIDATION_TTL, 0));
+    }
+
+    #[test]
+    fn read_ends_the_validation_of_earlier_batches_in_its_evicted_64_kib_page() {
+        let page = 2 * MIB..2 * MIB + 65_536;
+        let mut validation = Validation::default();
+        validation.mark_validated(range(MIB, 3 * MIB), START);
+        let is_cached = |probed: Range<u64>| probed.end <= page.start || page.end <= probed.start;
+        validation.expire(page.start + 40_000..page.start + 50_000, u64::MAX, START, is_cached);
+        assert!(validation.validated_range(page.start..page.start + 10_000).is_none());
+        assert!(validation.validated_range(MIB..page.start).is_some());
     }
 
     #[test]

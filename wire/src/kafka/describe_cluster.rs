@@ -52,6 +52,15 @@ messages! {
         settings: Vec<SharedSetting> [0+],
         /// The I/O backend: `io_uring` or `epoll`. It requires Describe on the cluster.
         io_backend: Str [0+ tag 10010],
+        /// The slower ways of doing I/O that the node's host has forced on it. They require Describe on the cluster.
+        slow_paths: Vec<NodeSlowPath> [0+ tag 10011],
+    }
+
+    /// A slower way of doing I/O that a node has taken.
+    struct NodeSlowPath {
+        name: Str [0+],
+        /// The cause and its remedy.
+        reason: Str [0+],
     }
 
     /// A setting that must be the same on all nodes.

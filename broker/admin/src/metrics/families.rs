@@ -10,8 +10,8 @@ use broker_metrics::{
     CloseReason, ConsumerLags, CountersSnapshot, HISTOGRAM_BUCKETS, HistogramSnapshot, MemoryUse,
     ShardSnapshot,
 };
-use reactor::LongPolls;
 use reactor::metrics::{Metric, Section};
+use reactor::{LongPolls, SlowPath};
 use storage::{CommitStats, ReadSource};
 use wire::kafka::{ApiKey, ErrorCode};
 
@@ -80,6 +80,19 @@ pub(super) const FAMILIES: &[Family] = &[
             alert_hint: "",
         },
         read: Reader::Info(|| vec![("backend", reactor::Backend::process_default().to_string())]),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Node,
+            name: "corelane_slow_path",
+            help: "1 if the host has forced a slower way of doing I/O since the broker started, by `path`",
+            alert_hint: "1: see [slow paths](../operate/slow-paths.md)",
+        },
+        read: Reader::Integer(|_| {
+            SlowPath::ALL
+                .map(|path| (vec![("path", path.name().to_owned())], path.reason().is_some().into()))
+                .into()
+        }),
     },
     Family {
         metric: Metric {

@@ -64,7 +64,12 @@ fn placed(cpus: &[Cpu], shards: usize, disk_nodes: &[Option<u32>]) -> String {
 }
 
 fn machine(cpus: Vec<Cpu>, memory_mib: u64) -> Machine {
-    Machine { parallelism: cpus.len() as u32, cpus, memory_bytes: Some(memory_mib << 20) }
+    Machine {
+        parallelism: cpus.len() as u32,
+        cpus,
+        isolated: Vec::new(),
+        memory_bytes: Some(memory_mib << 20),
+    }
 }
 
 fn adapt(machine: &Machine, settings: &[&str]) -> Result<LoadedConfig, String> {
@@ -183,6 +188,18 @@ fn cpu_list_selects_the_cpus_or_is_rejected() {
         let error = adapt(&machine, settings).unwrap_err();
         assert!(error.starts_with(settings[0]) && error.contains(reason), "{error}");
     }
+}
+
+#[test]
+fn isolated_cpus_are_used_only_if_they_are_listed() {
+    let cpus = hybrid();
+    let machine = Machine { isolated: cpus[12..].to_vec(), ..machine(cpus[..12].to_vec(), 1 << 18) };
+    let affinities = |settings| machine.affinities(&adapt(&machine, settings).unwrap().config);
+    assert!(affinities(&["cores.pin=true"]).iter().all(|shard| shard.cpu.unwrap() < 12));
+    let shard = affinities(&["cpus=14-21"]).remove(0);
+    let workers: CpuList = shard.worker_cpus.into_iter().collect();
+    assert_eq!((shard.cpu, &*workers.to_string()), (Some(14), "0-11,14"));
+    assert!(adapt(&machine, &["cpus=22"]).unwrap_err().contains("only on CPUs 0-21"));
 }
 
 #[test]

@@ -21,13 +21,13 @@ use reactor::{PortReservation, fs};
 use storage::DiskStatus;
 
 use super::error::StartError;
-use super::{available_cores, layout, shard_count};
+use super::{layout, shard_count, usable_cores};
 use crate::limits;
 
 /// Returns warnings about settings that exceed this machine's resources.
 pub(super) fn warnings(config: &BrokerConfig, shards: u32) -> Vec<String> {
     let mut warnings = Vec::new();
-    let (cores, disks) = (available_cores(), config.disk_count());
+    let (cores, disks) = (usable_cores(config), config.disk_count());
     if shards > cores && shards == disks {
         warnings.push(format!(
             "each of the {disks} log.dirs needs a shard, but this process can use only {cores} CPUs; more shards \

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use broker_config::BrokerConfig;
 use broker_config::store::SegmentWritesSetting;
-use reactor::Builder;
 use reactor::fs::{self, Features};
+use reactor::{Builder, SlowPath};
 use storage::{DiskStatus, StorageError};
 
 use super::error::StartError;
@@ -103,18 +103,24 @@ fn adapt(config: &mut BrokerConfig, path: &Path, features: Features) -> Result<V
         Some(true) if !features.direct_io => return Err(StorageError::NoDirectIo(path.to_path_buf())),
         None if !features.direct_io => {
             config.store.o_direct = Some(false);
-            warnings.push(format!(
+            warnings.push(SlowPath::NoDirectIo.record(format!(
                 "{dir} is on a file system without O_DIRECT, so this node writes through the page cache and \
                  syncs one commit at a time; use ext4 or XFS for the best performance"
-            ));
+            )));
         }
         _ => {}
     }
     if !features.fallocate {
-        warnings.push(format!(
+        warnings.push(SlowPath::NoFallocate.record(format!(
             "{dir} is on a file system without fallocate, so disk space is reserved by writing zeros; use ext4 \
              or XFS for the best performance"
-        ));
+        )));
+    }
+    if !features.page_cache_query {
+        warnings.push(SlowPath::NoPageCacheQuery.record(format!(
+            "neither cachestat nor mincore works in {dir}, so consumers behind the tail cache read from the disk \
+             instead of the page cache; allow mincore in the system call filter"
+        )));
     }
     Ok(warnings)
 }
@@ -166,6 +172,7 @@ fn probe(path: &Path) -> io::Result<Features> {
             let features = fs::probe(&dir)?;
             common.direct_io &= features.direct_io;
             common.fallocate &= features.fallocate;
+            common.page_cache_query &= features.page_cache_query;
         }
     }
     Ok(common)

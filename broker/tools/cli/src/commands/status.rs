@@ -263,6 +263,11 @@ fn summarize_broker(
     let remarks =
         if state.broker(*node) == *id { state.replication.describe_node(*node) } else { String::new() };
     writeln!(out, "{}{remarks}", facts.join(", "))?;
+    let mut slow_paths = Vec::new();
+    for path in status.iter().filter(|_| state.broker(*node) == *id).flat_map(|status| &status.slow_paths) {
+        writeln!(out, "  slow path: {}", &*path.reason)?;
+        slow_paths.push(json!({ "path": &*path.name, "reason": &*path.reason }));
+    }
     let leads = state.count(|partition| partition.leader_broker == Some(*id));
     let mut report = json!({
         "broker": id,
@@ -270,6 +275,7 @@ fn summarize_broker(
         "state": liveness,
         "catching_up": state.replication.catching_up(*node),
         "io_backend": io_backend,
+        "slow_paths": io_backend.map(|_| slow_paths),
         "leads": state.has_controller().then_some(leads),
     });
     let Some(BrokerDetails { settings, dirs, .. }) = details else { return Ok(report) };

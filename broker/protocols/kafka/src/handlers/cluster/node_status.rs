@@ -7,8 +7,9 @@ use broker_metadata::shared_settings::shared_settings;
 use broker_metadata::view::Access;
 use broker_metrics::health::{Health, ProblemKind, Verdict};
 use broker_server::monitor::MONITOR_SHARD;
+use reactor::SlowPath;
 use wire::kafka::Str;
-use wire::kafka::describe_cluster::{NodeStatus, SharedSetting};
+use wire::kafka::describe_cluster::{NodeSlowPath, NodeStatus, SharedSetting};
 use wire::kafka::types::Float64;
 
 use crate::handlers::{Context, IncomingRequest};
@@ -41,6 +42,13 @@ pub(super) async fn describe(context: &Rc<Context>, request: &IncomingRequest) -
     }
     if may(Access::Describe) {
         status.io_backend = Str::from_static(context.config.server.io_backend.word());
+        let taken = |path: SlowPath| {
+            Some(NodeSlowPath {
+                name: Str::from_static(path.name()),
+                reason: Str::from_static(path.reason()?),
+            })
+        };
+        status.slow_paths = SlowPath::ALL.into_iter().filter_map(taken).collect();
     }
     if may(Access::DescribeConfigs) {
         let setting =
