@@ -219,6 +219,14 @@ tune_interrupts() {
     fi
 }
 
+# A shard uses up to 16 pipes of 256 KiB. The default limit is enough for 16 shards, and 0 is no limit.
+tune_pipes() {
+    local file=$PROC/sys/fs/pipe-user-pages-soft
+    ensure_at_least "$PROC/sys/fs/pipe-max-size" 262144 "records are spliced through pipes of 256 KiB"
+    [ ! -e "$file" ] || [ "$(cat "$file")" -eq 0 ] ||
+        ensure_at_least "$file" 262144 "beyond this limit, the pipes that send records shrink to two pages"
+}
+
 tune_kernel() {
     ensure_at_least "$PROC/sys/fs/nr_open" 1000000 "each connection needs a file descriptor"
     ensure_at_least "$PROC/sys/net/core/somaxconn" 4096 "lets the accept queue absorb connection bursts"
@@ -284,6 +292,7 @@ fi
 tune_governor
 tune_interrupts
 tune_kernel
+tune_pipes
 tune_disks
 tune_limits
 [ $PERSIST = no ] || persist

@@ -4,6 +4,8 @@
 # shellcheck shell=bash
 /bin/busybox --install -s /bin
 export PATH=/bin
+# shellcheck source=deploy/tests/unit.sh
+. /unit.sh
 MESSAGES=20
 AMQP=--url=amqp://guest:guest@127.0.0.1
 MQTT="-h 127.0.0.1 -u guest -P guest -q 1 -t readings"
@@ -12,8 +14,8 @@ MQTT="-h 127.0.0.1 -u guest -P guest -q 1 -t readings"
 client() { timeout 180 "$@"; }
 
 start_broker() {
-    corelane --data /disk/data --cores 2 --enable amqp,mqtt --set "io.backend=$backend" --set commit.log.bytes=8MiB \
-        --set num.partitions=2 >>broker.log 2>&1 &
+    as-unit corelane --data /disk/data --cores 2 --enable amqp,mqtt --set "io.backend=$backend" \
+        $SMALL_CACHES --set num.partitions=2 >>broker.log 2>&1 &
     broker=$!
     until corelane health --ready >/dev/null 2>&1; do
         kill -0 $broker
@@ -47,9 +49,12 @@ bytes_read() { awk '{ print $3 * 512 }' "/sys/block/$device/stat"; }
 test_disk() {
     [ "$(cat "/sys/block/$device/queue/logical_block_size")" = "$block_bytes" ]
     mount -t "$file_system" "/dev/$device" /disk
+    chmod 777 /disk
     start_broker
     client corelane status | grep -w "$backend"
     write_messages
+    fetches_are_zero_copy 127.0.0.1:9092 127.0.0.1:9644 records
+    [ "$(client corelane status | grep -c 'slow path')" = 0 ]
     kill -KILL $broker
     wait $broker || true
 
