@@ -394,15 +394,17 @@ fn describe_health(report: &ClusterReport) -> Value {
 }
 
 /// Lists each sample as its time, the three rates, the p50 and p99 of the produce and fsync latencies, and the
-/// published and delivered messages per second for each of `protocols`.
+/// published and delivered messages per second for each of `protocols`. An unknown figure is `null`.
 fn describe_history(report: &ClusterReport) -> Value {
     let round = |value: f32| (f64::from(value) * 100.0).round() / 100.0;
     let sample = |sample: &HistorySample| {
-        let Rates { bytes_in, records_in, bytes_out } = sample.rates;
+        let rates =
+            sample.rates.map(|Rates { bytes_in, records_in, bytes_out }| [bytes_in, bytes_out, records_in]);
+        let [bytes_in, bytes_out, records_in] = rates.map_or([None; 3], |rates| rates.map(round).map(Some));
         let [produce, fsync] = [sample.produce_latency_ms, sample.fsync_latency_ms]
             .map(|latency| latency.map(|both| both.map(round)));
         let messages = sample.message_rates.map(|protocols| protocols.map(|both| both.map(round)));
-        json!([sample.at_ms, round(bytes_in), round(bytes_out), round(records_in), produce, fsync, messages])
+        json!([sample.at_ms, bytes_in, bytes_out, records_in, produce, fsync, messages])
     };
     let protocols = ClientProtocol::ALL.map(ClientProtocol::name);
     json!({ "protocols": protocols, "samples": report.history.iter().map(sample).collect::<Value>() })

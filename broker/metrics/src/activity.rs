@@ -78,12 +78,13 @@ pub struct NodeReport {
 pub struct HistorySample {
     /// The end of the interval, in milliseconds since the Unix epoch.
     pub at_ms: i64,
-    pub rates: Rates,
+    /// `None` if a live node has not reported, in which case the latencies are missing too.
+    pub rates: Option<Rates>,
     /// The p50 and p99 in milliseconds, or `None` if there were no requests.
     pub produce_latency_ms: Option<[f32; 2]>,
     /// The p50 and p99 in milliseconds, or `None` if there were no commits.
     pub fsync_latency_ms: Option<[f32; 2]>,
-    /// The published and the delivered messages per second, or `None` if they were not gathered.
+    /// The published and the delivered messages per second, or `None` if they were not gathered from all live nodes.
     pub message_rates: Option<ByProtocol<[f32; 2]>>,
 }
 
@@ -127,10 +128,19 @@ impl AddAssign for Rates {
 }
 
 impl HistorySample {
-    /// Adds up the activity of several nodes.
-    pub fn new<'a>(at_ms: i64, nodes: impl Iterator<Item = &'a Activity>) -> Self {
+    /// Adds up the activity of the live nodes. If that of one is unknown, so are the sums.
+    pub fn new<'a>(at_ms: i64, nodes: impl Iterator<Item = Option<&'a Activity>>) -> Self {
         let mut total = Activity::default();
         for node in nodes {
+            let Some(node) = node else {
+                return Self {
+                    at_ms,
+                    rates: None,
+                    produce_latency_ms: None,
+                    fsync_latency_ms: None,
+                    message_rates: None,
+                };
+            };
             total.rates += node.rates;
             for bucket in 0..HISTOGRAM_BUCKETS {
                 total.produce_latency[bucket] += node.produce_latency[bucket];
@@ -140,7 +150,7 @@ impl HistorySample {
         let percentiles = |buckets| Some([quantile_ms(buckets, 0.5)?, quantile_ms(buckets, 0.99)?]);
         Self {
             at_ms,
-            rates: total.rates,
+            rates: Some(total.rates),
             produce_latency_ms: percentiles(&total.produce_latency),
             fsync_latency_ms: percentiles(&total.fsync_latency),
             message_rates: None,
@@ -175,10 +185,12 @@ mod tests {
             activity
         };
         // 90 requests took 0.5 to 1 ms, and 10 took 16 to 33 ms.
-        let sample = HistorySample::new(0, [node(100.0, 10, 90), node(50.0, 15, 10)].iter());
-        assert_eq!(sample.rates, Rates { bytes_in: 150.0, ..Rates::default() });
+        let sample = HistorySample::new(0, [node(100.0, 10, 90), node(50.0, 15, 10)].iter().map(Some));
+        assert_eq!(sample.rates, Some(Rates { bytes_in: 150.0, ..Rates::default() }));
         let [p50, p99] = sample.produce_latency_ms.unwrap();
         assert!((0.79..0.80).contains(&p50) && (31.0..31.2).contains(&p99), "{p50} {p99}");
         assert_eq!(sample.fsync_latency_ms, None);
+        let partial = HistorySample::new(0, [Some(&node(100.0, 10, 90)), None].into_iter());
+        assert_eq!((partial.rates, partial.produce_latency_ms), (None, None));
     }
 }

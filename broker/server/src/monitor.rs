@@ -224,9 +224,11 @@ impl ClusterWatcher {
     }
 
     fn record_history(&mut self, message_rates: Option<ByProtocol<[f32; 2]>>) {
-        let current = self.reports.values().filter(|(at, _)| at.elapsed() < NODE_REPORT_AGE_MAX);
-        let sample =
-            HistorySample::new(reactor::wall_clock_ms(), current.map(|(_, report)| &report.activity));
+        let activities = self
+            .reports
+            .values()
+            .map(|(at, report)| (at.elapsed() < NODE_REPORT_AGE_MAX).then_some(&report.activity));
+        let sample = HistorySample::new(reactor::wall_clock_ms(), activities);
         let history = Arc::make_mut(&mut self.history);
         if history.len() == HISTORY_SAMPLES_MAX {
             history.pop_front();

@@ -85,13 +85,15 @@ pub(super) fn register(context: &Context) {
 }
 
 /// Returns the messages per second that the clients of all nodes publish and receive, for the console's history.
-/// A node that serves only Kafka makes no calls and returns `None`.
+/// Returns `None` if a live node does not respond, and without any call on a node that serves only Kafka.
 pub(super) async fn message_rates(context: &Rc<Context>) -> Option<ByProtocol<[f32; 2]>> {
     if context.config.listeners.iter().all(|listener| listener.protocol.service() == Service::Kafka) {
         return None;
     }
-    let (sums, _) = gather(context).await;
-    Some(sums.map(|sum| [sum.per_second.messages_in as f32, sum.per_second.messages_out as f32]))
+    let (sums, missing) = gather(context).await;
+    missing
+        .is_empty()
+        .then(|| sums.map(|sum| [sum.per_second.messages_in as f32, sum.per_second.messages_out as f32]))
 }
 
 async fn status(caller: Caller, _: Status) -> Reply<Traffic> {

@@ -78,13 +78,18 @@ pub(super) async fn describe(redirects: &Redirects, client: &Client) -> Response
     respond(&json!({"brokerAddrTable": {name: broker}, "clusterAddrTable": {cluster: [name]}}))
 }
 
-/// Handles `GET_BROKER_RUNTIME_INFO`. The rates cover the whole cluster, in the latest sampling interval.
+/// Handles `GET_BROKER_RUNTIME_INFO`. The rates cover the whole cluster, in the latest sampling interval. They
+/// are `NaN` while a live node does not respond.
 pub(super) async fn runtime_info(client: &Client) -> Outcome<Response> {
     access::cluster(client, Access::Describe)?;
-    let sample =
-        |owner: Rc<Context>| async move { owner.monitor.cluster_report()?.history.back()?.message_rates };
-    let rates = client.context().on_shard(MONITOR_SHARD, sample).await.ok().flatten().unwrap_or_default();
-    let total = |direction: usize| rates.iter().map(|rates| rates[direction]).sum::<f32>().to_string();
+    let latest = |owner: Rc<Context>| async move { owner.monitor.cluster_report()?.history.back().copied() };
+    let latest = client.context().on_shard(MONITOR_SHARD, latest).await.ok().flatten();
+    let total = |direction: usize| match latest.map(|sample| sample.message_rates) {
+        Some(Some(rates)) => rates.iter().map(|rates| rates[direction]).sum::<f32>().to_string(),
+        // RocketMQ's tools need a number that Java can parse.
+        Some(None) => "NaN".to_owned(),
+        None => "0".to_owned(),
+    };
     let mut table = json!({
         "brokerActive": "true",
         "brokerVersion": wire_rocketmq::VERSION.to_string(),
