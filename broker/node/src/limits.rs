@@ -139,20 +139,6 @@ pub const RECORD_WORK_BYTES: u64 = 256;
 /// The bytes per second below which the partitions of a shard cannot be the cause of its CPU or commit load.
 pub const ACTIVE_WORK_BYTES_MIN: u64 = 32 << 10;
 
-#[cfg(test)]
-mod tests {
-    use broker_server::limits::{CONNECTION_BYTES, CONNECTION_SHARD_BYTES};
-
-    #[test]
-    fn documented_memory_of_connections_matches_the_limits() {
-        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/memory.md");
-        let page = std::fs::read_to_string(page).unwrap();
-        let (per_connection, shard) = (CONNECTION_BYTES / 1000, CONNECTION_SHARD_BYTES / 1000);
-        let connections = format!("{per_connection} KB each, plus {shard} KB per shard");
-        assert!(page.contains(&connections), "docs/reference/memory.md lacks {connections:?}");
-    }
-}
-
 /// The number of shards up to which a mesh channel holds exactly [`MESH_CALLS_MAX`] calls.
 const MESH_SHARDS_UNSCALED: usize = 8;
 
@@ -165,4 +151,18 @@ pub fn shared_calls_max(shards: u32) -> usize {
 /// and there can be one for each pair of shards, so they get shorter as a node gets larger.
 pub fn produce_calls_max(shards: u32) -> usize {
     MESH_CALLS_MAX.count().div_ceil((shards as usize).div_ceil(MESH_SHARDS_UNSCALED))
+}
+
+#[cfg(test)]
+mod tests {
+    use broker_server::limits::{CONNECTION_BYTES, CONNECTION_SHARD_BYTES};
+
+    #[test]
+    fn documented_memory_of_connections_matches_the_limits() {
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/memory.md");
+        let page = std::fs::read_to_string(page).unwrap();
+        let (per_connection, shard) = (CONNECTION_BYTES / 1000, CONNECTION_SHARD_BYTES / 1000);
+        let connections = format!("{per_connection} KB each, plus {shard} KB per shard");
+        assert!(page.contains(&connections), "docs/reference/memory.md lacks {connections:?}");
+    }
 }

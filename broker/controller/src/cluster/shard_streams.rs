@@ -104,7 +104,9 @@ impl ShardStreams {
             }
             Purpose::Probe | Purpose::Join { .. } | Purpose::Quorum => return,
         };
-        let _ = self.shards.get(to as usize).map(|shard| shard.try_send(connection));
+        if let Some(shard) = self.shards.get(to as usize) {
+            let _ = shard.try_send(connection);
+        }
     }
 
     /// Forgets the nodes that have left the cluster, and closes the trunks that they have dialed.

@@ -424,7 +424,9 @@ impl Acceptor {
             stream: DetachedStream::Tunnel(tunnel),
             kind: ConnectionKind::Replication,
         };
-        let _ = self.shards.get(to.index()).map(|shard| shard.try_send(connection));
+        if let Some(shard) = self.shards.get(to.index()) {
+            let _ = shard.try_send(connection);
+        }
         inbox
     }
 }

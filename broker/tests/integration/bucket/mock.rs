@@ -1,4 +1,4 @@
-//! An object store on loopback, with the behaviors of cloud services that MinIO and directories lack.
+//! An object store on loopback, with the behaviors of cloud services that local stores lack.
 //!
 //! It keeps delete markers, has no bulk delete, and lists a bucket whose name ends in `--x-s3` out of order. It never
 //! finishes an Azure copy by itself.
@@ -10,20 +10,20 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 
-pub struct MockStore {
-    pub endpoint: String,
+pub(super) struct MockStore {
+    pub(super) endpoint: String,
     state: Arc<Mutex<State>>,
 }
 
 #[derive(Default)]
-pub struct State {
-    pub objects: BTreeMap<String, Vec<u8>>,
-    pub delete_markers: BTreeSet<String>,
+pub(super) struct State {
+    pub(super) objects: BTreeMap<String, Vec<u8>>,
+    pub(super) delete_markers: BTreeSet<String>,
     /// The most delete markers that one listing of claims has stepped over.
-    pub skipped_markers_max: usize,
-    pub denies_deletes: bool,
+    pub(super) skipped_markers_max: usize,
+    pub(super) denies_deletes: bool,
     /// The destinations of unfinished copies.
-    pub pending_copies: BTreeSet<String>,
+    pub(super) pending_copies: BTreeSet<String>,
 }
 
 struct Request {
@@ -43,7 +43,7 @@ struct Response {
 }
 
 impl MockStore {
-    pub fn start() -> Self {
+    pub(super) fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let store =
             Self { endpoint: format!("http://{}", listener.local_addr().unwrap()), state: Arc::default() };
@@ -57,12 +57,12 @@ impl MockStore {
         store
     }
 
-    pub fn state(&self) -> MutexGuard<'_, State> {
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap()
     }
 
     /// Returns the `rsm.config.*` properties for URLs with this scheme. Their credentials are static.
-    pub fn properties(&self, scheme: &str) -> Vec<(String, String)> {
+    pub(super) fn properties(&self, scheme: &str) -> Vec<(String, String)> {
         let endpoint = self.endpoint.as_str();
         let account = serde_json::json!({
             "gcs_base_url": endpoint, "disable_oauth": true, "client_email": "", "private_key": "", "private_key_id": "",

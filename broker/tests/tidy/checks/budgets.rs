@@ -24,6 +24,7 @@ const EXCEPTIONS: &[&str] = &[
     "protocols/mqtt/sessions/src/gateway/mod.rs",
     "shard/src/budgets/validation_limiter.rs",
     // They control the flow of a single connection or stream.
+    "controller/src/cluster/trunk.rs",
     "messaging/src/host/session.rs",
     "protocols/amqp/src/session.rs",
     "protocols/amqp10/src/peer.rs",
