@@ -139,7 +139,7 @@ pub fn allowed_cpus() -> Vec<usize> {
 /// The inherited affinity can be narrower: it lacks the CPUs that `isolcpus` reserves for threads that ask for them.
 pub fn on_whole_cpuset<T: Send + 'static>(inspect: fn() -> T) -> Option<T> {
     let widened = move || {
-        let all = sys::cpu_set(&Vec::from_iter(0..libc::CPU_SETSIZE as usize));
+        let all = sys::cpu_set(&(0..libc::CPU_SETSIZE as usize).collect::<Vec<_>>());
         // SAFETY: The pointer and size describe `all`. The call affects only this thread.
         (unsafe { libc::sched_setaffinity(0, size_of_val(&all), &raw const all) } == 0).then(inspect)
     };
