@@ -176,6 +176,7 @@ fn summarize_protocols(connection: &mut Connection, out: &mut impl Write) -> Res
     let Ok(traffic) = operation::call_on(connection, &traffic::Status {}, "read the status") else {
         return Ok(Value::Null);
     };
+    operation::note_missing_nodes(traffic.missing_nodes, "the rates of the protocols lack its traffic");
     let is_active = |it: &&ProtocolRates| it.bytes_in > 0.0 || it.bytes_out > 0.0 || it.discarded > 0;
     let active = traffic.protocols.iter().filter(is_active);
     if active.clone().any(|it| it.protocol != "kafka" || it.discarded > 0) {
@@ -194,9 +195,6 @@ fn summarize_protocols(connection: &mut Connection, out: &mut impl Write) -> Res
         for line in output::table(&rows.collect(), &PROTOCOL_COLUMNS).lines() {
             writeln!(out, "  {line}")?;
         }
-        for node in &traffic.missing_nodes {
-            writeln!(out, "  the table lacks the figures of node {node}")?;
-        }
     }
     Ok(to_json(&traffic.protocols))
 }
@@ -206,7 +204,8 @@ fn summarize_forwards(connection: &mut Connection, out: &mut impl Write) -> Resu
     let Ok(counts) = operation::call_on(connection, &forwards::Status {}, "read the status") else {
         return Ok(Value::Null);
     };
-    let Counts { paused, unowned } = counts;
+    let Counts { paused, unowned, .. } = counts;
+    operation::note_missing_nodes(counts.missing_nodes.iter().copied(), "more forwards may be paused");
     if paused > 0 || unowned > 0 {
         writeln!(out, "forwards: {paused} paused, {unowned} without an owner; see `corelane forward list`")?;
     }
