@@ -15,9 +15,16 @@ from testkit.environment import CACHE, ROOT, log
 from faults import Faults
 from full_disk import FullDisk
 from planned_restarts import PlannedRestarts
+from rolling_restart import RollingRestart
 from upgrade import Upgrade
 
-MODES = {"faults": Faults, "planned-restarts": PlannedRestarts, "full-disk": FullDisk, "upgrade": Upgrade}
+MODES = {
+    "faults": Faults,
+    "planned-restarts": PlannedRestarts,
+    "rolling-restart": RollingRestart,
+    "full-disk": FullDisk,
+    "upgrade": Upgrade,
+}
 
 
 def parse_options():
