@@ -1,6 +1,6 @@
 //! Derives the delivery limit of a queue from the responses of the management API. A missing field means unknown.
 
-use regex::Regex;
+use broker_filter::regex::NameRegex;
 use serde_json::Value;
 
 /// How often the source redelivers a message before it drops or dead-letters it. The lowest value is the riskiest.
@@ -17,8 +17,8 @@ pub(super) struct Policies {
     /// The limit of a queue for which nothing sets one.
     default: DeliveryLimit,
     regular: Vec<Value>,
-    /// The operator policies for quorum queues, each with its pattern unless that needs PCRE.
-    operator: Vec<(Value, Option<Regex>)>,
+    /// The operator policies for quorum queues, each with its pattern unless PCRE may read that differently.
+    operator: Vec<(Value, Option<NameRegex>)>,
 }
 
 impl DeliveryLimit {
@@ -46,7 +46,8 @@ impl Policies {
             matches!(policy["apply-to"].as_str(), Some("exchanges" | "classic_queues" | "streams"))
         };
         let operator = operator.into_iter().filter(|policy| !is_for_others(policy)).map(|policy| {
-            let pattern = policy["pattern"].as_str().and_then(|pattern| Regex::new(pattern).ok());
+            let source = policy["pattern"].as_str().filter(|source| NameRegex::validate(source).is_ok());
+            let pattern = source.and_then(|source| NameRegex::new(source).ok());
             (policy, pattern)
         });
         let default = if has_no_default { DeliveryLimit::Unlimited } else { DeliveryLimit::Unknown };
@@ -161,7 +162,8 @@ mod tests {
         let lift = || policy(".*", 1, Some(-1));
         assert_eq!(limit("4.1.3", None, vec![lift(), policy(".*", 0, Some(5))]), Unlimited);
         assert_eq!(limit("4.1.3", None, vec![lift(), policy(".*", 1, None)]), Unknown);
-        assert_eq!(limit("4.1.3", None, vec![lift(), policy("^(?!amq)", 2, Some(5))]), Deliveries(5));
-        assert_eq!(limit("4.1.3", None, vec![policy("^(?!amq)", 0, Some(-1))]), Unknown);
+        assert_eq!(limit("4.1.3", None, vec![lift(), policy("(*UNKNOWN)", 2, Some(5))]), Deliveries(5));
+        assert_eq!(limit("4.1.3", None, vec![policy("(*UNKNOWN)", 0, Some(-1))]), Unknown);
+        assert_eq!(limit("4.1.3", None, vec![policy("^(?!amq)", 0, Some(-1))]), Unlimited);
     }
 }
