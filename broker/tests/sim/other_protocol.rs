@@ -205,8 +205,7 @@ async fn start_broker() -> (Broker, SocketAddr) {
     assert_eq!(Client::new(kafka, "admin").call(7, &request).await.unwrap().topics[0].error_code, 0);
     let listen = move |context| async move {
         let socket = Rc::new(listener::bind(tiny).unwrap());
-        let accepting =
-            listener::accept(context, ListenerId(1), socket, Rc::new(None), Rc::new(TinyProtocol));
+        let accepting = listener::accept(context, ListenerId(1), socket, Rc::new(TinyProtocol));
         reactor::spawn(Priority::Latency, "accept", accepting).detach();
     };
     let first = simulated::contexts().into_iter().find(|context| context.shard.index == ShardId(0)).unwrap();
