@@ -16,6 +16,8 @@ pub(super) enum DeliveryLimit {
 pub(super) struct Policies {
     /// The limit of a queue for which nothing sets one.
     default: DeliveryLimit,
+    /// Whether a negative limit means none. RabbitMQ 3 accepts one too, and drops a message at its first return.
+    can_lift_limit: bool,
     regular: Vec<Value>,
     /// The operator policies for quorum queues, each with its pattern unless PCRE may read that differently.
     operator: Vec<(Value, Option<NameRegex>)>,
@@ -51,7 +53,7 @@ impl Policies {
             (policy, pattern)
         });
         let default = if has_no_default { DeliveryLimit::Unlimited } else { DeliveryLimit::Unknown };
-        Self { default, regular, operator: operator.collect() }
+        Self { default, can_lift_limit: !has_no_default, regular, operator: operator.collect() }
     }
 
     /// Returns the limit of a queue, given its `current` row and its row with statistics.
@@ -82,6 +84,11 @@ impl Policies {
                 &operator["definition"]["delivery-limit"],
             ];
             match values.into_iter().filter_map(Value::as_u64).min() {
+                _ if !self.can_lift_limit
+                    && values.iter().any(|value| value.as_i64().is_some_and(i64::is_negative)) =>
+                {
+                    DeliveryLimit::Deliveries(0)
+                }
                 Some(limit) => DeliveryLimit::Deliveries(limit),
                 None if values.into_iter().any(Value::is_i64) => DeliveryLimit::Unlimited,
                 None => self.default,
@@ -153,6 +160,7 @@ mod tests {
         assert_eq!(limit("3.13.7", None, vec![policy("^j", 0, Some(2))]), Deliveries(2));
         assert_eq!(limit("3.13.7", None, vec![policy("^other", 0, Some(2))]), Unlimited);
         assert_eq!(limit("4.1.3", None, vec![policy(".*", 0, Some(-1))]), Unlimited);
+        assert_eq!(limit("3.13.7", None, vec![policy(".*", 0, Some(-1))]), Deliveries(0));
         assert_eq!(limit("4.1.3", None, vec![]), Unknown);
         assert_eq!(limit("", None, vec![]), Unknown);
     }
