@@ -133,8 +133,9 @@ pub(super) async fn throttle(context: &Rc<Context>, may_block: bool) -> Option<D
 /// Limits a node's accept rate, with a burst of one second.
 pub struct AcceptRateLimiter {
     bucket: TokenBucket,
-    /// Held by the one accept loop that waits for the next token. The others queue here without waking up.
-    turn: Semaphore,
+    /// Held by the blocking accept loops that have reserved a token. They can reserve half of the time for which
+    /// [`Self::reserve`] looks ahead, so that neither kind of listener starves the other.
+    turns: Semaphore,
 }
 
 impl AcceptRateLimiter {
@@ -148,18 +149,18 @@ impl AcceptRateLimiter {
         let bucket = TokenBucket::new(per_second, burst);
         // Start with one token, because all clients reconnect at once after a restart.
         bucket.charge(burst - 1.0, now);
-        AcceptRateLimiter { bucket, turn: Semaphore::new(1) }
+        let turns = (per_second * INTER_NODE_ACCEPT_DELAY_MAX.as_secs_f64() / 2.0) as u64;
+        AcceptRateLimiter { bucket, turns: Semaphore::new(turns.max(1)) }
     }
 
     /// Waits until another connection may be accepted, and returns how long that took. With a rate of 0, this never
     /// returns.
     async fn acquire(&self) -> Duration {
         let started = reactor::now();
-        let _turn = self.turn.acquire(1).await;
-        while !self.bucket.try_take(1.0, reactor::now()) {
-            let wait = self.bucket.time_until(1.0, reactor::now());
-            reactor::sleep(wait.clamp(Duration::from_millis(1), Duration::from_secs(1))).await;
-        }
+        let _turn = self.turns.acquire(1).await;
+        let wait = self.bucket.time_until(1.0, reactor::now());
+        self.bucket.charge(1.0, reactor::now());
+        reactor::sleep(wait).await;
         started.elapsed()
     }
 
@@ -186,6 +187,27 @@ mod tests {
             (0..100).filter(|_| limiter.bucket.try_take(1.0, start + Duration::from_secs(seconds))).count()
         };
         assert_eq!([0, 1, 5].map(taken_at), [1, 10, 10]);
+    }
+
+    #[test]
+    fn blocking_listener_is_served_while_another_reserves_every_token() {
+        let test = || async {
+            let limiter = AcceptRateLimiter::new(100.0, reactor::now());
+            let flood = async {
+                loop {
+                    while limiter.reserve(reactor::now()).is_some() {}
+                    reactor::sleep(Duration::from_millis(1)).await;
+                }
+            };
+            let served = reactor::timeout(
+                Duration::from_secs(10),
+                crate::join::join_all((0..20).map(|_| limiter.acquire())),
+            );
+            let (flood, served) = (std::pin::pin!(flood), std::pin::pin!(served));
+            let first = futures_util::future::select(flood, served).await;
+            assert!(matches!(first, futures_util::future::Either::<((), _), _>::Right((Ok(_), _))));
+        };
+        reactor::Builder::new("test").run(test).unwrap();
     }
 
     #[test]
