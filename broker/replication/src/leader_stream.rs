@@ -15,6 +15,7 @@ use std::time::Duration;
 use broker_config::ids::ShardAddress;
 use broker_controller::cluster::messages::ConnectionKind;
 use broker_controller::cluster::{PeerStream, frame};
+use broker_metadata::version::NODE_WIDE_CALLS;
 use futures_util::future::select;
 use indexmap::IndexSet;
 use reactor::injected_bugs::{InjectedBug, is_injected};
@@ -340,7 +341,9 @@ async fn maintain_stream(manager: Rc<ReplicaManager>, stream: Rc<LeaderStream>, 
                 pin!(stream.disconnect.notified()),
                 pin!(stream.wait_until_idle()),
             );
-            select(select(receiving, sending), select(reading, select(disconnected, idle))).await;
+            let excess = pin!(wait_until_excess(&manager, &connection, peer));
+            select(select(receiving, sending), select(select(reading, excess), select(disconnected, idle)))
+                .await;
         }
         stream.is_reachable.set(stream.open_since.get().is_some());
         if stream.open_since.take().is_some() {
@@ -361,6 +364,17 @@ async fn maintain_stream(manager: Rc<ReplicaManager>, stream: Rc<LeaderStream>, 
         reactor::sleep(DIAL_BACKOFF).await;
     }
     manager.outgoing.borrow_mut().remove(&peer);
+}
+
+/// Completes if the cluster version rises to one with trunks, and `connection` should then become a tunnel.
+async fn wait_until_excess(manager: &ReplicaManager, connection: &PeerStream, peer: ShardAddress) {
+    let shard = &manager.shard;
+    while !shard.with_image(|image| NODE_WIDE_CALLS.is_open(image)) {
+        shard.wait_for_image(shard.image_version() + 1).await;
+    }
+    if !connection.exceeds_limit(shard.image().lanes_to(peer.node)) {
+        std::future::pending::<()>().await;
+    }
 }
 
 /// Schedules newly appended records for the followers once they are sealed or wait for receipts, and counts them

@@ -15,7 +15,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_config::ids::{ShardAddress, ShardId};
+use broker_config::ids::{NodeId, ShardAddress};
 use broker_controller::cluster::messages::ConnectionKind;
 use broker_controller::cluster::{PeerStream, frame};
 use broker_metadata::version::NODE_WIDE_CALLS;
@@ -59,15 +59,6 @@ struct OutgoingChannel {
     unsent: Queue<RequestEnvelope>,
     in_flight: RefCell<BTreeMap<u64, oneshot::Sender<ShardResponse>>>,
     has_in_flight: Notify,
-}
-
-/// The nodes through which a request may travel.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Route {
-    /// A third node relays the request if its target is unreachable.
-    Any,
-    /// The request goes to its target's node. A relay uses this, so that no request circles.
-    Direct,
 }
 
 /// A request from another node, which must get a response.
@@ -129,20 +120,20 @@ impl Responder {
 impl ReplicaManager {
     /// Sends a request to a shard of another node, which serves it once it has the image with `version`. Call this on
     /// the shard whose lane serves `to`.
-    pub async fn call(
+    pub async fn call(self: &Rc<Self>, to: ShardAddress, version: u64, call: ShardRequest) -> ShardResponse {
+        let entry = self.entry_for(to);
+        self.send_rpc(entry, version, call, (entry != to).then_some(to)).await
+    }
+
+    /// Like [`Self::call`], through a third node. Call this on a shard that has a lane to that node.
+    pub async fn call_through(
         self: &Rc<Self>,
+        relay: NodeId,
         to: ShardAddress,
         version: u64,
         call: ShardRequest,
-        route: Route,
     ) -> ShardResponse {
-        let is_passed_on = self.shard.with_image(|image| NODE_WIDE_CALLS.is_open(image));
-        let entry = if is_passed_on { ShardAddress::new(to.node, self.shard.index) } else { to };
-        let Some(relay) = self.choose_relay(entry).filter(|_| route == Route::Any) else {
-            return self.send_rpc(entry, version, call, (entry != to).then_some(to)).await;
-        };
-        self.channel_to(entry);
-        self.send_rpc(relay, version, call, Some(to)).await
+        self.send_rpc(ShardAddress::new(relay, self.shard.index), version, call, Some(to)).await
     }
 
     /// Returns the next request from another node.
@@ -150,14 +141,21 @@ impl ReplicaManager {
         self.rpc.incoming.pop().await
     }
 
-    /// Picks a relay if `to` is unreachable. The choice is random, because the relay may be partitioned too
-    /// and the caller will retry.
-    fn choose_relay(&self, to: ShardAddress) -> Option<ShardAddress> {
-        let image = self.rpc.unreachable.borrow().contains(&to).then(|| self.shard.image())?;
+    /// If `to` is unreachable, tries to reconnect, and picks a relay for the meantime. The choice is random, because
+    /// the relay may be partitioned too and the caller will retry.
+    pub fn choose_relay(self: &Rc<Self>, to: ShardAddress) -> Option<NodeId> {
+        let entry = self.entry_for(to);
+        let image = self.rpc.unreachable.borrow().contains(&entry).then(|| self.shard.image())?;
+        self.channel_to(entry);
         let others =
             image.nodes().filter(|node| !node.is_fenced && ![to.node, image.local_node()].contains(&node.id));
-        let node = others.min_by_key(|_| reactor::random_u64())?.id;
-        Some(ShardAddress::new(node, ShardId(self.shard.index.0 % image.lanes_to(node))))
+        others.map(|node| node.id).min_by_key(|_| reactor::random_u64())
+    }
+
+    /// Returns the shard to which this one connects for requests to `to`.
+    fn entry_for(&self, to: ShardAddress) -> ShardAddress {
+        let is_passed_on = self.shard.with_image(|image| NODE_WIDE_CALLS.is_open(image));
+        if is_passed_on { ShardAddress::new(to.node, self.shard.index) } else { to }
     }
 
     async fn send_rpc(

@@ -11,6 +11,7 @@ use reactor::Shutdown;
 use super::frame::ByteStream;
 use super::messages::ConnectionKind;
 use super::trunk::{Trunk, Tunnel};
+use crate::limits::STREAM_SOCKETS_PER_LANE;
 
 /// An authenticated connection that a shard must serve.
 #[derive(Debug)]
@@ -47,18 +48,24 @@ pub enum PeerStream {
 
 /// Counts as one of a limited number of sockets until it is dropped, on any thread.
 #[derive(Debug)]
-pub struct SocketClaim {
-    _count: Arc<()>,
-}
+pub struct SocketClaim(Arc<()>);
 
-/// The number of [`SocketClaim`]s.
+/// The number of [`SocketClaim`]s for the replication streams to one node.
 #[derive(Debug, Default)]
 pub(super) struct SocketCount(Arc<()>);
 
 impl SocketCount {
-    /// Returns a claim if fewer than `limit` exist.
-    pub(super) fn claim(&self, limit: usize) -> Option<SocketClaim> {
-        (Arc::strong_count(&self.0) <= limit).then(|| SocketClaim { _count: Arc::clone(&self.0) })
+    /// Returns a claim if the nodes' `lanes` allow another socket. Without `lanes`, they always do.
+    pub(super) fn claim(&self, lanes: Option<u32>) -> Option<SocketClaim> {
+        Some(SocketClaim(Arc::clone(&self.0)))
+            .filter(|claim| !lanes.is_some_and(|lanes| claim.exceeds(lanes)))
+    }
+}
+
+impl SocketClaim {
+    fn exceeds(&self, lanes: u32) -> bool {
+        // The count holds one reference, and one socket is left for the quorum.
+        Arc::strong_count(&self.0) > lanes as usize * STREAM_SOCKETS_PER_LANE.count()
     }
 }
 
@@ -69,6 +76,11 @@ impl PeerStream {
             DetachedStream::Socket(socket, claim) => Self::Socket(Transport::attach(socket), claim),
             DetachedStream::Tunnel(tunnel) => Self::Tunnel(tunnel),
         }
+    }
+
+    /// Returns whether this is one of more sockets than `lanes` allow, which were dialed before that limit applied.
+    pub fn exceeds_limit(&self, lanes: u32) -> bool {
+        matches!(self, Self::Socket(_, Some(claim)) if claim.exceeds(lanes))
     }
 
     /// Makes the sends and receives of both ends fail.

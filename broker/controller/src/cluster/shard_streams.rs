@@ -20,7 +20,7 @@ use super::handshake::{LocalNode, Purpose};
 use super::messages::{ConnectionKind, Dial};
 use super::peer_stream::{DetachedStream, InboundConnection, SocketCount};
 use super::trunk::{Trunk, TrunkHandle, WeakTrunk};
-use crate::limits::{DIAL_BACKOFF, DIALS_PER_NODE_MAX, HANDSHAKE_ATTEMPTS_MAX, STREAM_SOCKETS_PER_LANE};
+use crate::limits::{DIAL_BACKOFF, DIALS_PER_NODE_MAX, HANDSHAKE_ATTEMPTS_MAX};
 
 /// The node's side of all connections between shards.
 pub(super) struct ShardStreams {
@@ -69,9 +69,7 @@ impl ShardStreams {
         let (purpose, claim) = match (dial.kind, dial.lanes) {
             (ConnectionKind::Rpc, _) => (Purpose::Rpc { from, to }, None),
             (ConnectionKind::Replication, lanes) => {
-                let limit =
-                    lanes.map(|lanes| (lanes as usize * STREAM_SOCKETS_PER_LANE.count()).saturating_sub(1));
-                let claim = peer.stream_sockets.claim(limit.unwrap_or(usize::MAX));
+                let claim = peer.stream_sockets.claim(lanes);
                 if let (None, Some(lanes)) = (&claim, lanes) {
                     // One end of the tunnel is then on the trunk's own shard.
                     let lane = ShardId(if from < lanes { from } else { to % lanes });

@@ -6,13 +6,22 @@
 use std::rc::Rc;
 
 use broker_config::ids::{NodeId, ShardAddress, ShardId};
-use broker_replication::rpc::{IncomingRpc, Route};
+use broker_replication::rpc::IncomingRpc;
 use broker_shard::rpc::{ShardRequest, ShardResponse};
 use futures_util::future::LocalBoxFuture;
 use reactor::Priority;
 
 use super::{CoreService, serve};
 use crate::context::Context;
+
+/// The nodes through which a request may travel.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Route {
+    /// A third node relays the request if its target is unreachable.
+    Any,
+    /// The request goes to its target's node. A relay uses this, so that no request circles.
+    Direct,
+}
 
 /// Returns the lane to `node` that serves the shards with this index.
 pub(super) fn lane(context: &Context, node: NodeId, shard: ShardId) -> ShardId {
@@ -66,8 +75,15 @@ async fn send(
     request: ShardRequest,
     route: Route,
 ) -> ShardResponse {
-    let sent = context.on_shard_uncounted(lane(context, to.node, to.shard), move |lane| async move {
-        Some(lane.replica_manager.as_ref()?.call(to, version, request, route).await)
+    let sent = context.on_shard_uncounted(lane(context, to.node, to.shard), move |sender| async move {
+        let manager = sender.replica_manager.as_ref()?;
+        let Some(relay) = manager.choose_relay(to).filter(|_| route == Route::Any) else {
+            return Some(manager.call(to, version, request).await);
+        };
+        let relayed = sender.on_shard_uncounted(lane(&sender, relay, to.shard), move |sender| async move {
+            Some(sender.replica_manager.as_ref()?.call_through(relay, to, version, request).await)
+        });
+        relayed.await.ok()?
     });
     sent.await.ok().flatten().unwrap_or(ShardResponse::Retry)
 }
