@@ -51,12 +51,14 @@ impl PartitionFigures {
             partitions: topic.partitions.iter().map(|partition| partition.partition_index).collect(),
         };
         let (bounds, mut usage) = (Bounds::fetch(cluster, topics), BTreeMap::<_, Usage>::new());
+        let mut silent = Vec::new();
         for broker in cluster.brokers()? {
             let responses = topics.chunks(TOPICS_PER_REQUEST).map_while(|topics| {
                 let topics = Some(topics.iter().map(requested).collect());
                 let request =
                     DescribeLogDirsRequest { topics, include_rates: status.is_some(), summarize: false };
-                cluster.connection_to(broker).and_then(|broker| broker.call(&request)).ok()
+                let response = cluster.connection_to(broker).and_then(|broker| broker.call(&request));
+                response.inspect_err(|_| silent.push(broker)).ok()
             });
             for topic in responses.flat_map(|response| response.results).flat_map(|dir| dir.topics) {
                 for replica in topic.partitions {
@@ -64,6 +66,13 @@ impl PartitionFigures {
                     total.size_bytes = total.size_bytes.max(replica.partition_size);
                     total.rates += replica_rates(&replica);
                 }
+            }
+        }
+        // Followers know neither the rates nor how far they are behind.
+        for topic in topics {
+            for partition in topic.partitions.iter().filter(|partition| silent.contains(&partition.leader_id))
+            {
+                usage.remove(&(topic.name.clone().unwrap_or_default(), partition.partition_index));
             }
         }
         Ok(Self { is_current: true, bounds, usage, has_rates: status.is_some() })

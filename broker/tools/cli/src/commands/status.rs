@@ -264,7 +264,7 @@ fn summarize_broker(
     writeln!(out, "{}{remarks}", facts.join(", "))?;
     let mut slow_paths = Vec::new();
     for path in status.iter().filter(|_| state.broker(*node) == *id).flat_map(|status| &status.slow_paths) {
-        writeln!(out, "  slow path: {}", &*path.reason)?;
+        writeln!(out, "  slow path: {}: {}", &*path.name, &*path.reason)?;
         slow_paths.push(json!({ "path": &*path.name, "reason": &*path.reason }));
     }
     let leads = state.count(|partition| partition.leader_broker == Some(*id));
