@@ -336,8 +336,6 @@ pub const RATE_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5)
 pub const REPORT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 /// How long the claim of a container ID waits for a node that is not fenced. It is below the time limit of a handshake.
 pub(crate) const CLAIM_TIMEOUT: Duration = Duration::from_secs(6);
-/// The pause before a claim asks such a node again.
-pub(crate) const CLAIM_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The number of queues that one report loads at a time.
 pub const REPORT_LOADS_MAX: usize = 64;
 

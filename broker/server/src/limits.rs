@@ -174,6 +174,8 @@ pub(crate) const OPERATION_BYTES_MAX: usize = 4 << 20;
 pub(crate) const UNPRIVILEGED_OPERATION_BYTES_MAX: usize = 64 << 10;
 /// How long an administrative operation waits for the replies of all shards.
 pub(crate) const GATHER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The delay before a cluster-wide question is repeated to the shards that did not respond.
+pub(crate) const GATHER_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long an operator's request waits for a node to move replicas. It is below the request timeout of the CLI.
 pub(crate) const ORDERED_MOVE_TIMEOUT: Duration = Duration::from_secs(25);
 /// The number of replicas that one request to pack or spread a topic moves on each node.

@@ -189,7 +189,7 @@ pub async fn gather_shards<O: Operation>(
     gather(context, rpc::live_shards(context), request, GATHER_TIMEOUT).await
 }
 
-/// Makes a [`call`] to each of `targets` through [`rpc::gather`], and waits up to `timeout` for the replies.
+/// Makes a [`call`] to each of `targets` through [`rpc::gather_until_fenced`], and waits up to `timeout` for the replies.
 pub async fn gather<O: Operation>(
     context: &Rc<Context>,
     targets: Vec<ShardAddress>,
@@ -291,7 +291,7 @@ fn gather_json<'a>(
             Ok(request) => targets.into_iter().map(|to| (to, request.clone())).collect(),
             Err(error) => return targets.into_iter().map(|to| (to, Err(error.clone()))).collect(),
         };
-        let responses = rpc::gather(context, requests, timeout).await;
+        let responses = rpc::gather_until_fenced(context, requests, timeout).await;
         responses.into_iter().map(|(from, response)| (from, decode_reply(from, response.as_ref()))).collect()
     })
 }

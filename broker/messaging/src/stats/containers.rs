@@ -5,13 +5,14 @@
 //! its connections, and its clients must be able to reconnect elsewhere.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::{Arc, Weak};
 
 use broker_config::ids::{ShardAddress, ShardId};
 use broker_metadata::version::NODE_WIDE_CALLS;
 use broker_server::context::Context;
+use broker_server::operations::Gathered;
 use broker_server::rpc;
 use futures_channel::oneshot;
 use reactor::Priority;
@@ -19,7 +20,7 @@ use wire::kafka::Str;
 
 use super::{Request, Response};
 use crate::Messaging;
-use crate::limits::{CLAIM_RETRY_DELAY, CLAIM_TIMEOUT, REPORT_TIMEOUT};
+use crate::limits::CLAIM_TIMEOUT;
 
 /// The exclusive use of a container ID, which ends when this is dropped.
 pub struct ContainerClaim {
@@ -88,27 +89,13 @@ fn record(
 
 /// Asks the other nodes until each has denied having the ID or is fenced, for at most [`CLAIM_TIMEOUT`].
 async fn check_other_nodes(context: &Rc<Context>, key: &VhostAndId) -> Result<(), ClaimError> {
-    let (started, mut cleared) = (reactor::now(), BTreeSet::new());
-    loop {
-        let mut pending = shards_to_ask(context, &key.1);
-        pending.retain(|shard| !cleared.contains(shard));
-        let Some(first) = pending.first() else { return Ok(()) };
-        let timeout = CLAIM_TIMEOUT.saturating_sub(started.elapsed()).min(REPORT_TIMEOUT);
-        if timeout.is_zero() {
-            return Err(ClaimError::NoResponse(first.node.0));
-        }
-        let requests = pending.iter().map(|to| (*to, Request::IsClaimed(key.clone()))).collect();
-        for (from, response) in rpc::gather(context, requests, timeout).await {
-            match response {
-                Some(Response::IsClaimed(true)) => return Err(ClaimError::InUse),
-                Some(Response::IsClaimed(false)) => _ = cleared.insert(from),
-                _ => {}
-            }
-        }
-        if pending.iter().any(|shard| !cleared.contains(shard)) {
-            reactor::sleep(CLAIM_RETRY_DELAY).await;
-        }
+    let requests = shards_to_ask(context, &key.1).into_iter().map(|to| (to, Request::IsClaimed(key.clone())));
+    let responses = rpc::gather_until_fenced(context, requests.collect(), CLAIM_TIMEOUT).await;
+    let Gathered { found, missing_nodes } = Gathered::of_responses(context, responses);
+    if found.iter().any(|response| matches!(response, Response::IsClaimed(true))) {
+        return Err(ClaimError::InUse);
     }
+    missing_nodes.first().map_or(Ok(()), |node| Err(ClaimError::NoResponse(*node)))
 }
 
 /// Returns the shards of the other live nodes that may have recorded `id`.

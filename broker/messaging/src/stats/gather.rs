@@ -158,6 +158,7 @@ async fn call_each(
     messaging: &Messaging,
     requests: impl Iterator<Item = (ShardAddress, Request)>,
 ) -> Gathered<Vec<Response>> {
-    let responses = rpc::gather(&messaging.context, requests.collect(), limits::REPORT_TIMEOUT).await;
+    let responses =
+        rpc::gather_until_fenced(&messaging.context, requests.collect(), limits::REPORT_TIMEOUT).await;
     Gathered::of_responses(&messaging.context, responses)
 }

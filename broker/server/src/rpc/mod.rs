@@ -28,6 +28,7 @@ use futures_util::future::{Either, select};
 
 use crate::context::Context;
 use crate::join::join_all;
+use crate::limits::GATHER_RETRY_DELAY;
 use crate::route::Leader;
 pub use core_service::CoreService;
 pub use encoding::Message;
@@ -124,6 +125,32 @@ pub async fn gather<R: Request>(
     let mut responses = join_all(calls).await;
     let mut next_from = |node| responses.iter_mut().find(|(from, _)| *from == node)?.1.next()?;
     targets.into_iter().map(|to| (to, next_from(to.node).and_then(R::extract))).collect()
+}
+
+/// Like [`gather`], but asks the silent shards of other nodes again until their node is fenced or `timeout` has passed.
+///
+/// A stopping node closes its connections before this shard learns that it is fenced, so one attempt would miss it.
+pub async fn gather_until_fenced<R: Request + Clone>(
+    context: &Rc<Context>,
+    requests: Vec<(ShardAddress, R)>,
+    timeout: Duration,
+) -> Vec<(ShardAddress, Option<R::Response>)> {
+    let deadline = reactor::now() + timeout;
+    let mut responses = gather(context, requests.clone(), timeout).await;
+    let is_awaited = |(from, response): &(ShardAddress, Option<R::Response>)| {
+        response.is_none() && from.node != context.address().node && context.shard.image().is_live(from.node)
+    };
+    while responses.iter().any(is_awaited) && reactor::now() + GATHER_RETRY_DELAY < deadline {
+        reactor::sleep(GATHER_RETRY_DELAY).await;
+        let silent: Vec<usize> =
+            (0..responses.len()).filter(|index| is_awaited(&responses[*index])).collect();
+        let repeated = silent.iter().map(|index| requests[*index].clone()).collect();
+        for (index, response) in silent.iter().zip(gather(context, repeated, deadline - reactor::now()).await)
+        {
+            responses[*index] = response;
+        }
+    }
+    responses
 }
 
 /// Returns every shard of this node and of the other live nodes, in ascending order.

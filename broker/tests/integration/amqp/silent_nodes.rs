@@ -84,6 +84,22 @@ fn management_api_gives_no_partial_answer_as_complete() {
 }
 
 #[test]
+fn planned_restart_fails_no_request_to_the_other_nodes() {
+    let [first, _second, mut third] = start_cluster(&[]);
+    for _ in 0..3 {
+        thread::scope(|scope| {
+            let stopping = scope.spawn(|| third.broker.stop());
+            while !stopping.is_finished() {
+                let (status, body) = get(&first, "overview");
+                assert_eq!(status, 200, "{body}");
+            }
+        });
+        assert_eq!(get(&first, "overview").0, 200);
+        third.broker.restart();
+    }
+}
+
+#[test]
 fn closing_the_connections_of_a_user_fails_while_a_node_is_silent() {
     let [first, _second, third] = start_cluster(&[NO_FENCING]);
     let (mut near, _far) = (first.guest(), third.guest());

@@ -83,11 +83,13 @@ pub(super) fn definition(vhost: &Vhost) -> Value {
 
 async fn describe(call: &Call<'_>, vhosts: &[&Arc<Vhost>]) -> impl Iterator<Item = Value> + use<> {
     let image = &call.topology.image;
-    let state = |is_live| if is_live { "running" } else { "nodedown" };
-    let cluster_state: Value =
-        image.nodes().map(|node| (node_name(node.id.0), state(image.is_live(node.id)))).collect();
     let queues = if call.has_stats() { queues::of_vhosts(call, vhosts).await } else { Vec::new() };
     let gathered = gather::queues(call.messaging, &queues).await;
+    let state = |node: i32, is_live| {
+        if is_live && !gathered.missing_nodes.contains(&node) { "running" } else { "nodedown" }
+    };
+    let cluster_state: Value =
+        image.nodes().map(|node| (node_name(node.id.0), state(node.id.0, image.is_live(node.id)))).collect();
     let mut reports = queues.iter().zip(gathered.found).peekable();
     let mut described = Vec::new();
     for vhost in vhosts {
