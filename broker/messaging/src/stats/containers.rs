@@ -62,7 +62,19 @@ pub async fn claim(messaging: &Messaging, vhost: &Str, id: &str) -> Result<Conta
     if !is_recorded.ok_or(ClaimError::NoResponse(context.address().node.0))? {
         return Err(ClaimError::InUse);
     }
-    check_other_nodes(context, &key).await.map(|()| claim)
+    if !is_generated(id) {
+        check_other_nodes(context, &key).await?;
+    }
+    Ok(claim)
+}
+
+/// Returns whether Qpid JMS has generated `id` for a connection without a client ID, as `ID:<UUID>:<counter>`. No other
+/// connection can have it, so a silent node is no reason to delay or refuse this one.
+fn is_generated(id: &str) -> bool {
+    let Some((uuid, counter)) = id.strip_prefix("ID:").and_then(|rest| rest.split_once(':')) else {
+        return false;
+    };
+    uuid.split('-').map(str::len).eq([8, 4, 4, 4, 12]) && counter.parse::<u64>().is_ok()
 }
 
 /// Records a claim until it is released. Returns `false` if the ID is in use on this node.

@@ -157,6 +157,7 @@ fn client_id_is_refused_while_a_node_is_silent() {
     let (refusal, reason) = JmsClient::open(&first, "billing").unwrap_err();
     assert_eq!(refusal, condition::CONNECTION_FORCED);
     assert!(reason.contains("node 3 did not respond"), "{reason}");
+    JmsClient::open(&first, "ID:0b6f3e0c-5d0a-4c53-9f43-7a1d2b8e6c11:1").unwrap();
     third.broker.resume();
     assert_eq!(JmsClient::open(&first, "billing").unwrap_err().0, condition::INVALID_FIELD);
 }
