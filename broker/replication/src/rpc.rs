@@ -355,7 +355,7 @@ mod tests {
 
     #[test]
     fn request_envelope_keeps_its_format() {
-        let target = ShardAddress::new(broker_config::ids::NodeId(3), ShardId(4));
+        let target = ShardAddress::new(NodeId(3), broker_config::ids::ShardId(4));
         let request = ShardRequest::NodeReport(broker_shard::rpc::NodeReportRequest);
         let requests: Vec<RequestEnvelope> = vec![(1, 2, request, Some(target))];
         golden::assert_bytes!("rpc_envelope", [golden::archive(&requests)]);

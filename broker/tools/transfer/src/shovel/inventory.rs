@@ -90,7 +90,7 @@ fn check_delivery_limits(queues: &[Queue]) -> Result<(), CliError> {
     Err(CliError::Failed(match queue.delivery_limit {
         DeliveryLimit::Deliveries(limit) => format!(
             "nothing was moved, because the source limits the deliveries of {}; the lowest limit is {limit}, on \
-             {queue}. {risk} If the source is RabbitMQ and the limit is its default, you can lift it instead, which \
+             {queue}. {risk} If the source is RabbitMQ 4 and the limit is its default, you can lift it instead, which \
              can take a few seconds:\n  {}",
             pluralize(limited().count(), "queue"),
             CommandLine::new("rabbitmqctl set_operator_policy")
@@ -103,7 +103,7 @@ fn check_delivery_limits(queues: &[Queue]) -> Result<(), CliError> {
         _ => format!(
             "nothing was moved, because the source does not report the delivery limit of {queue}. Try again if the \
              queue or a policy is new. Otherwise, check that the source collects statistics, and that the queue's \
-             policies set delivery-limit to -1. {risk}"
+             policies set delivery-limit to -1, or on RabbitMQ 3 do not set it. {risk}"
         ),
     }))
 }
