@@ -78,6 +78,8 @@ class DeadLetterQueue(Amqp10Test):
         for expiry_ms in now_ms + 600_000, now_ms:
             self.send(self.name, "tick", ttl=600_000, absolute_expiry_time=Timestamp(expiry_ms))
             receiver.receive().settle(REJECTED)
+        # Failed messages precede expired ones only once both are in the dead-letter queue.
+        self.wait_for_dead_letters(2)
         letters = self.session().receiver(self.dead)
         self.assertEqual([letters.receive().headers["deadLetterReason"] for _ in range(2)], ["rejected", "expired"])
 
