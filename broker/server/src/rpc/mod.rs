@@ -129,7 +129,8 @@ pub async fn gather<R: Request>(
 
 /// Like [`gather`], but asks the silent shards of other nodes again until their node is fenced or `timeout` has passed.
 ///
-/// A stopping node closes its connections before this shard learns that it is fenced, so one attempt would miss it.
+/// A stopping node closes its connections before this shard learns that it is fenced, so one attempt would miss it. The
+/// result has no entries for the silent shards of a fenced node, which a later call would not ask.
 pub async fn gather_until_fenced<R: Request + Clone>(
     context: &Rc<Context>,
     requests: Vec<(ShardAddress, R)>,
@@ -150,6 +151,8 @@ pub async fn gather_until_fenced<R: Request + Clone>(
             responses[*index] = response;
         }
     }
+    responses
+        .retain(|entry| entry.1.is_some() || entry.0.node == context.address().node || is_awaited(entry));
     responses
 }
 

@@ -54,7 +54,7 @@ pub(super) async fn groups_of_topic(request: &Request) -> Outcome<Response> {
     let _permit = client.reserve_output(LOOKUP_OUTPUT_BYTES).await?;
     let requests = rpc::live_shards(context).into_iter().map(|to| (to, GroupsOf(topic.id.0)));
     let mut groups = BTreeSet::new();
-    for (from, response) in rpc::gather(context, requests.collect(), RETRY_TIMEOUT).await {
+    for (from, response) in rpc::gather_until_fenced(context, requests.collect(), RETRY_TIMEOUT).await {
         groups
             .extend(response.ok_or_else(|| Failure::system(format!("node {} did not respond", from.node)))??);
     }
