@@ -222,6 +222,14 @@ impl Broker {
     /// Pauses the process with SIGSTOP. I/O that it has already submitted to the kernel continues.
     pub fn pause(&self) {
         signal("STOP", self.pid());
+        // The other threads keep running until one has been scheduled and has taken the signal.
+        let has_stopped = |task: std::fs::DirEntry| {
+            let status = std::fs::read_to_string(task.path().join("status")).unwrap_or_default();
+            ["State:\tT", "State:\tt", "State:\tZ"].iter().any(|state| status.contains(state))
+        };
+        eventually_within(LONG_TIMEOUT, "the broker has stopped", || {
+            std::fs::read_dir(format!("/proc/{}/task", self.pid())).unwrap().flatten().any(has_stopped)
+        });
     }
 
     /// Resumes the process after [`Self::pause`].
