@@ -107,7 +107,7 @@ impl Messaging {
             consuming: consume::Consuming::default(),
             hosts: host::Hosts::default(),
             read_cache: Rc::new(store::ReadCache::new(ledger.pool(Budget::MessagingReadCache).clone())),
-            temporary: temporary::Directory::default(),
+            temporary: temporary::Directory::new(&context.node_wide),
             temporary_stores: store::TemporaryStores::new(context),
             disk_sample: host::backlog::DiskSample::default(),
             mqtt_subscribers: OnceCell::new(),

@@ -256,6 +256,8 @@ pub(crate) const TEMPORARY_TABLE_BYTES_MAX: usize = 32 << 20;
 pub(crate) const TEMPORARY_UPDATE_BYTES_MAX: usize = 512 << 10;
 /// How long a change waits for the other nodes. It is much longer than the time that fencing a dead node takes.
 pub(crate) const TEMPORARY_CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often the shards that host none of the changed temporary queues are woken to look at the changes.
+pub(crate) const TEMPORARY_NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 /// The first and the longest delay before a failed call to a peer is repeated.
 pub(crate) const TEMPORARY_RETRY_DELAYS: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(5)..=Duration::from_millis(200);

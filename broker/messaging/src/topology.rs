@@ -72,19 +72,25 @@ impl Messaging {
         let mut cached = self.topology.borrow_mut();
         let is_current = |topology: &&Rc<Topology>| {
             topology.image.version() == self.context.shard.image_version()
-                && Arc::ptr_eq(&topology.temporary, &self.temporary.queues.borrow())
+                && Arc::ptr_eq(&topology.temporary, &self.temporary.queues.load())
         };
         if let Some(topology) = cached.as_ref().filter(is_current) {
             return Rc::clone(topology);
         }
-        let temporary = Arc::clone(&self.temporary.queues.borrow());
+        let temporary = self.temporary.queues.load_full();
         let forwards = Decisions::new(&self.context.config);
         Rc::clone(cached.insert(Rc::new(Topology { image: self.context.shard.image(), temporary, forwards })))
     }
 
+    /// Frees the cached topology if it is outdated, so that an idle shard does not keep deleted queues in memory.
+    pub(crate) fn drop_outdated_topology(&self) {
+        let current = self.temporary.queues.load();
+        self.topology.borrow_mut().take_if(|cached| !Arc::ptr_eq(&cached.temporary, &current));
+    }
+
     /// Returns the topology that an uncommitted image would have, for a dry run.
     pub fn topology_with(&self, image: MetadataImage) -> Topology {
-        let temporary = Arc::clone(&self.temporary.queues.borrow());
+        let temporary = self.temporary.queues.load_full();
         Topology { image: Arc::new(image), temporary, forwards: Decisions::new(&self.context.config) }
     }
 
@@ -96,7 +102,7 @@ impl Messaging {
         }
     }
 
-    /// Waits for the next change to the topology.
+    /// Waits for the next change to the topology. A change to a temporary queue of another shard can take a second.
     pub async fn topology_changed(&self) {
         let shard = &self.context.shard;
         select(

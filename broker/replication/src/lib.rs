@@ -67,7 +67,8 @@ use storage::types::{LeaderEpoch, LogId, Offset, Timestamp};
 use crate::limits::{
     CORRUPT_GROUPS_FAILOVER_TIMEOUT, ELECTION_ABSTAIN_DURATION, ISR_CHECK_INTERVAL, METADATA_CHECK_INTERVAL,
     METADATA_LEASE_DURATION, PARTITIONS_PER_CHANGE, PARTITIONS_PER_YIELD, REASSIGNMENT_THROTTLE_MAX,
-    REBUILD_SOURCE_REPLICAS_MIN, STATUS_AGE_MAX, STEP_DOWN_BACKOFF_MAX, WAITING_LEADERS_PER_CHECK,
+    REBUILD_SOURCE_REPLICAS_MIN, STATUS_AGE_MAX, STEP_DOWN_BACKOFF_MAX, UNUSED_SHARD_CHECK_INTERVAL,
+    WAITING_LEADERS_PER_CHECK,
 };
 use leader_state::LeaderState;
 pub use leader_state::preparation::HandoverHook;
@@ -222,6 +223,7 @@ impl ReplicaManager {
         config: &BrokerConfig,
         control: ControlClient,
         cluster: cluster::ClusterClient,
+        has_clients: impl Fn() -> bool + 'static,
     ) -> Rc<Self> {
         let manager = Rc::new(Self {
             first_new_log: shard.image().next_log(),
@@ -294,7 +296,12 @@ impl ReplicaManager {
         )
         .detach();
         manager.shard.store.set_config_lease((reactor::now(), Timestamp::NONE));
-        reactor::spawn(Priority::Latency, "config-lease", Rc::clone(&manager).renew_config_lease()).detach();
+        reactor::spawn(
+            Priority::Latency,
+            "config-lease",
+            Rc::clone(&manager).renew_config_lease(has_clients),
+        )
+        .detach();
         manager
     }
 
@@ -312,15 +319,21 @@ impl ReplicaManager {
     /// A paused or partitioned node may have missed a longer retention setting. The lease is therefore
     /// renewed only while the node has a stable controller and this shard has applied the newest image that
     /// any node had at the previous check.
-    async fn renew_config_lease(self: Rc<Self>) {
-        let (mut newest, mut stale_gauge, mut probe) = (u64::MAX, None, CommitProbe::default());
+    ///
+    /// A shard without partitions and clients checks less often. Its previous check is then too old for this rule, so it
+    /// must have the newest image of the current one.
+    async fn renew_config_lease(self: Rc<Self>, has_clients: impl Fn() -> bool) {
+        let (mut previous_newest, mut stale_gauge, mut probe) =
+            (Some(u64::MAX), None, CommitProbe::default());
         let mut age_max = Duration::ZERO;
         loop {
             self.exchange_disk_latency(&mut probe);
             let Some(sample) = self.cluster.sample_status(age_max).await else { return };
             let StatusSample { status, checked_at, checked_at_ms } = &*sample;
             let checked_at = *checked_at;
-            let is_current = status.is_stable && self.shard.image().version() >= newest;
+            let newest = status.nodes.iter().map(|node| node.applied_version).max().unwrap_or(0);
+            let is_current =
+                status.is_stable && self.shard.image().version() >= previous_newest.unwrap_or(newest);
             if is_current {
                 self.routing_lease.renew(checked_at);
             }
@@ -342,8 +355,12 @@ impl ReplicaManager {
                 &mut stale_gauge,
                 (!self.is_metadata_current()).then(|| self.shard.metrics.metadata_stale.enter()),
             ));
-            newest = status.nodes.iter().map(|node| node.applied_version).max().unwrap_or(0);
-            let pause = reactor::until_tick(METADATA_CHECK_INTERVAL);
+            // The first shard follows the node's isolation for the temporary queues.
+            let is_unused = self.shard.index.0 != 0 && self.shard.partition_count() == 0 && !has_clients();
+            let is_resting = is_current && is_unused;
+            previous_newest = (!is_resting).then_some(newest);
+            let interval = if is_resting { UNUSED_SHARD_CHECK_INTERVAL } else { METADATA_CHECK_INTERVAL };
+            let pause = reactor::until_tick(interval);
             let is_urgent = reactor::timeout(pause, self.status_wakeup.notified()).await.is_ok();
             age_max = if is_urgent { Duration::ZERO } else { STATUS_AGE_MAX };
         }

@@ -33,6 +33,7 @@ use crate::append::call::ProduceCall;
 use crate::append::reserved_headers::IgnoredDelays;
 use crate::barrier::ShutdownBarrier;
 use crate::client_keys::ClientKeyHasher;
+use crate::directory::Directory;
 use crate::hooks::Hooks;
 use crate::limits;
 use crate::monitor::Monitor;
@@ -41,6 +42,7 @@ use crate::net::admission::AcceptRateLimiter;
 use crate::net::bulk::BulkLimiter;
 use crate::net::connections::Connections;
 use crate::net::unread::UnreadResponses;
+use crate::node_wide::NodeWide;
 use crate::operations::Operations;
 use crate::peer::Peer;
 use crate::rpc::{self, Services};
@@ -82,6 +84,10 @@ pub struct Context {
     pub stopping: ShutdownSignal,
     /// Keeps the shards in step during a shutdown.
     pub shutdown_barrier: ShutdownBarrier,
+    /// The values that all shards of the node share.
+    pub node_wide: NodeWide,
+    /// The shards of the node that have a RocketMQ client or a share session.
+    pub directory: Rc<Directory>,
     /// The static configuration, as read at startup.
     pub config: Arc<BrokerConfig>,
     /// The node-wide connection counters that live on this shard.

@@ -204,3 +204,6 @@ pub const HANGUP_PROBE_TIME: Duration = Duration::from_millis(10);
 /// The most that the shards of a node may respond to one call from another node, which is half of the largest frame.
 /// Further shards count as not responding.
 pub const FAN_OUT_BYTES_MAX: usize = 512 << 20;
+
+/// The number of hashes in a node's directory of clients. With as many names, a lookup finds one needless shard.
+pub(crate) const DIRECTORY_ROWS: usize = 16 << 10;

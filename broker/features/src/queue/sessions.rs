@@ -3,16 +3,18 @@
 //!
 //! A session lives on the shard of the connection that opened it, and ends with that connection. It needs no
 //! timeout of its own, because idle connections are closed and locks expire. A request on another connection
-//! finds the session by asking the other shards within its [`Reach`].
+//! finds the session through the node's directory, if its [`Reach`] is the node.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use broker_config::ids::ShardId;
 use broker_metrics::attention::describe_client;
 use broker_server::context::Context;
+use broker_server::directory::Listing;
 use broker_server::join::join_all;
 use broker_server::peer::Caller;
 use broker_server::route::Reach;
@@ -31,9 +33,18 @@ pub(super) struct Sessions {
     by_consumer: RefCell<BTreeMap<Arc<Consumer>, Session>>,
     /// The consumers by connection ID and session ID.
     by_connection: RefCell<BTreeMap<(u64, u64), Arc<Consumer>>>,
-    /// For each connection that has used a session of another shard, the last such shard.
-    remote_shards: RefCell<BTreeMap<u64, ShardId>>,
+    node_count: OnceCell<Arc<SessionCount>>,
     last_id: Cell<u64>,
+}
+
+/// The number of sessions on a node.
+#[derive(Default)]
+struct SessionCount(AtomicUsize);
+
+/// Makes a session known to the other shards until it is dropped.
+struct Presence {
+    _listing: Listing,
+    node_count: Arc<SessionCount>,
 }
 
 struct Session {
@@ -49,6 +60,7 @@ struct Session {
     /// Counts the fetches, each of which starts at the next partition.
     rotation: usize,
     memory: Reservation,
+    _presence: Presence,
 }
 
 /// The changes that a fetch makes to its session.
@@ -97,15 +109,16 @@ pub async fn open(
         let consumer = Arc::clone(&consumer);
         features.on_shard(shard, move |home| async move {
             home.queues.sessions.remove(&consumer);
-            home.queues.sessions.by_consumer.borrow().len()
         })
     };
-    let elsewhere: usize =
-        join_all(other_shards(context, reach).map(replace)).await.into_iter().flatten().sum();
+    join_all(other_holders(context, reach, &consumer).into_iter().map(replace)).await;
     let sessions = &features.queues.sessions;
     sessions.remove(&consumer);
-    let has_room =
-        elsewhere + sessions.by_consumer.borrow().len() < context.config.queue.sessions_max as usize;
+    let node_count = Arc::clone(sessions.node_count.get_or_init(|| context.node_wide.get()));
+    let on_node = node_count.0.fetch_add(1, Ordering::Relaxed);
+    let presence = Presence { _listing: context.directory.list(&listed_name(&consumer)), node_count };
+    let existing = if reach == Reach::Node { on_node } else { sessions.by_consumer.borrow().len() };
+    let has_room = existing < context.config.queue.sessions_max as usize;
     let memory =
         context.shard.memory.sessions.try_reserve(caller.key, SHARE_SESSION_BYTES).filter(|_| has_room);
     let (id, connection) = (sessions.last_id.get() + 1, caller.peer.connection);
@@ -122,6 +135,7 @@ pub async fn open(
         // Consumers that start together should not all begin with the same partition.
         rotation: id as usize,
         memory: memory.ok_or(ErrorCode::ShareSessionLimitReached)?,
+        _presence: presence,
     };
     let partitions = session.update(update)?;
     sessions.by_connection.borrow_mut().insert((connection, id), Arc::clone(&consumer));
@@ -136,15 +150,14 @@ pub async fn open(
 /// if the session would become too large. The consumer must then open a new session.
 pub async fn advance(
     features: &Rc<Features>,
-    caller: &Caller<'_>,
     reach: Reach,
     consumer: Consumer,
     epoch: i32,
     update: Option<SessionUpdate>,
 ) -> Result<SessionView, ErrorCode> {
-    find(features, caller, reach, move |home| {
+    find(features, reach, consumer, move |home, consumer| {
         let mut sessions = home.queues.sessions.by_consumer.borrow_mut();
-        let session = sessions.get_mut(&consumer)?;
+        let session = sessions.get_mut(consumer)?;
         if session.next_epoch != epoch {
             return Some(Err(ErrorCode::InvalidShareSessionEpoch));
         }
@@ -164,12 +177,11 @@ pub async fn advance(
 /// Fails with `SHARE_SESSION_NOT_FOUND`.
 pub async fn close(
     features: &Rc<Features>,
-    caller: &Caller<'_>,
     reach: Reach,
     consumer: Consumer,
 ) -> Result<SessionView, ErrorCode> {
-    find(features, caller, reach, move |home| {
-        let session = home.queues.sessions.remove(&consumer)?;
+    find(features, reach, consumer, |home, consumer| {
+        let session = home.queues.sessions.remove(consumer)?;
         Some(Ok(session.view(&home.context, session.partitions.iter().copied().collect())))
     })
     .await
@@ -178,7 +190,6 @@ pub async fn close(
 /// Ends the sessions that a closed connection had opened, and releases their records.
 pub async fn end_for_connection(features: &Rc<Features>, connection: u64) {
     let sessions = &features.queues.sessions;
-    sessions.remote_shards.borrow_mut().remove(&connection);
     while let Some(session) = sessions.remove_one_of(connection) {
         // A shutdown is not the consumer's failure, and must not take its records to the delivery limit.
         if !features.context.stopping.has_begun() {
@@ -186,6 +197,12 @@ pub async fn end_for_connection(features: &Rc<Features>, connection: u64) {
             // Boxed to keep the future of every connection small.
             Box::pin(consumer::release(features, &session.consumer, &partitions, Departure::Lost)).await;
         }
+    }
+}
+
+impl Drop for Presence {
+    fn drop(&mut self) {
+        self.node_count.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -259,32 +276,36 @@ impl Session {
     }
 }
 
-/// Calls `visit` on one shard after another, until it finds the session and returns a result.
+/// Calls `visit` on the shards that may have the consumer's session, until it finds the session and returns a result.
 async fn find(
     features: &Rc<Features>,
-    caller: &Caller<'_>,
     reach: Reach,
-    visit: impl Fn(&Features) -> Option<Result<SessionView, ErrorCode>> + Send + Sync + 'static,
+    consumer: Consumer,
+    visit: impl Fn(&Features, &Consumer) -> Option<Result<SessionView, ErrorCode>> + Send + Sync + 'static,
 ) -> Result<SessionView, ErrorCode> {
-    if let Some(result) = visit(features) {
+    if let Some(result) = visit(features, &consumer) {
         return result;
     }
-    let (visit, remote_shards) = (Arc::new(visit), &features.queues.sessions.remote_shards);
-    let last = remote_shards.borrow().get(&caller.peer.connection).copied();
-    for shard in
-        last.into_iter().chain(other_shards(&features.context, reach).filter(|shard| Some(*shard) != last))
-    {
+    let holders = other_holders(&features.context, reach, &consumer);
+    let visit = Arc::new(move |home: &Features| visit(home, &consumer));
+    for shard in holders {
         let visit = Arc::clone(&visit);
         if let Ok(Some(result)) = features.on_shard(shard, move |home| async move { visit(&home) }).await {
-            remote_shards.borrow_mut().insert(caller.peer.connection, shard);
             return result;
         }
     }
     Err(ErrorCode::ShareSessionNotFound)
 }
 
-/// Returns the other shards that clients see as the same broker as this one.
-fn other_shards(context: &Context, reach: Reach) -> impl Iterator<Item = ShardId> {
-    let (local, count) = (context.shard.index, if reach == Reach::Node { context.mesh.shards() } else { 0 });
-    (0..count).map(ShardId).filter(move |shard| *shard != local)
+/// Returns the other shards that may have a session of `consumer`, and that clients see as the same broker as this one.
+fn other_holders(context: &Context, reach: Reach, consumer: &Consumer) -> Vec<ShardId> {
+    if reach != Reach::Node {
+        return Vec::new();
+    }
+    let listed = context.directory.find(&[listed_name(consumer)]);
+    listed.into_iter().map(ShardId).filter(|shard| *shard != context.shard.index).collect()
+}
+
+fn listed_name(consumer: &Consumer) -> String {
+    format!("{}\0{}", consumer.group, consumer.name)
 }

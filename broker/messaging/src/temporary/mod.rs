@@ -29,10 +29,12 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use broker_config::ids::{ShardAddress, ShardId};
 use broker_ledger::{Budget, Report};
 use broker_metadata::messaging::bindings::Binding;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
+use broker_server::node_wide::NodeWide;
 use broker_server::rpc;
 use reactor::sync::Notify;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -50,8 +52,10 @@ const REGISTRY_SHARD: ShardId = ShardId(0);
 /// One shard's knowledge of temporary queues.
 #[derive(Default)]
 pub(crate) struct Directory {
-    pub(crate) queues: RefCell<Arc<TemporaryQueues>>,
-    /// Notified whenever `queues` is replaced.
+    /// The snapshot that all shards of the node read, and that its registry replaces.
+    pub(crate) queues: Arc<ArcSwap<TemporaryQueues>>,
+    /// Notified after `queues` is replaced: at once if a queue of this shard has changed, and otherwise within
+    /// [`TEMPORARY_NOTICE_INTERVAL`](crate::limits::TEMPORARY_NOTICE_INTERVAL).
     pub(crate) changed: Notify,
     pub(crate) declarers: RefCell<declarers::Declarers>,
     status: Cell<Status>,
@@ -210,11 +214,13 @@ pub(crate) async fn serve(messaging: Rc<Messaging>, request: Request) -> Respons
 }
 
 impl Directory {
-    fn install(&self, queues: Arc<TemporaryQueues>, status: Status) {
-        if !Arc::ptr_eq(&self.queues.borrow(), &queues) {
-            self.queues.replace(queues);
-            self.changed.notify_all();
-        }
+    pub(crate) fn new(node: &NodeWide) -> Self {
+        Self { queues: node.get(), ..Self::default() }
+    }
+
+    /// Wakes the tasks that follow the snapshot or the status.
+    fn notify(&self, status: Status) {
+        self.changed.notify_all();
         if self.status.replace(status) != status {
             self.status_changed.notify_all();
         }

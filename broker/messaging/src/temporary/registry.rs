@@ -2,8 +2,8 @@
 //! exchanges no calls.
 //!
 //! A change enters the [`Tables`] at once. From there, one task per peer sends it to the other nodes, and one task merges
-//! it into the snapshot and publishes that to the shards. Each task takes all changes that are waiting, so concurrent
-//! changes share their rounds.
+//! it into the snapshot that the shards read. Each task takes all changes that are waiting, so concurrent changes share
+//! their rounds. A change wakes only the shard that hosts its queue.
 
 mod metadata;
 
@@ -30,8 +30,8 @@ use super::table::{Call, Process, Tables, Update};
 use super::{Edit, REGISTRY_SHARD, Request, Response, Status, not_found};
 use crate::Messaging;
 use crate::limits::{
-    TEMPORARY_BINDINGS_MAX, TEMPORARY_CHANGE_TIMEOUT, TEMPORARY_QUEUES_MAX, TEMPORARY_RETRY_DELAYS,
-    TEMPORARY_TABLE_BYTES_MAX,
+    TEMPORARY_BINDINGS_MAX, TEMPORARY_CHANGE_TIMEOUT, TEMPORARY_NOTICE_INTERVAL, TEMPORARY_QUEUES_MAX,
+    TEMPORARY_RETRY_DELAYS, TEMPORARY_TABLE_BYTES_MAX,
 };
 
 pub(super) struct Registry {
@@ -43,6 +43,8 @@ pub(super) struct Registry {
     status: Cell<Status>,
     /// The revision of `merged` that all shards have.
     published: Cell<u64>,
+    /// The shards whose queues were added or removed since then.
+    affected: RefCell<BTreeSet<u32>>,
     followed: metadata::Followed,
     /// The task that calls each peer.
     peer_tasks: RefCell<Vec<(Process, Task<()>)>>,
@@ -74,6 +76,7 @@ impl Registry {
             exclusive: RefCell::default(),
             status: Cell::default(),
             published: Cell::new(0),
+            affected: RefCell::default(),
             followed: metadata::Followed::default(),
             peer_tasks: RefCell::default(),
             turn: Semaphore::new(1),
@@ -81,6 +84,7 @@ impl Registry {
             has_progressed: Notify::new(),
         });
         spawn("temporary-publish", Rc::clone(&registry).run_publisher()).detach();
+        spawn("temporary-notices", Rc::clone(&registry).run_notices()).detach();
         registry.spawn_metadata_tasks();
         registry
     }
@@ -241,11 +245,14 @@ impl Registry {
         loop {
             let Some((node, change)) = self.tables.borrow_mut().next_change() else { return };
             if let Content::Queue(queue) = &change.item.content
-                && let Some(connection) = queue.owner.filter(|_| node == local)
+                && node == local
             {
-                let (mut exclusive, key) =
-                    (self.exclusive.borrow_mut(), (queue.shard, connection, change.item.queue));
-                _ = if change.is_added { exclusive.insert(key) } else { exclusive.remove(&key) };
+                self.affected.borrow_mut().insert(queue.shard);
+                if let Some(connection) = queue.owner {
+                    let (mut exclusive, key) =
+                        (self.exclusive.borrow_mut(), (queue.shard, connection, change.item.queue));
+                    _ = if change.is_added { exclusive.insert(key) } else { exclusive.remove(&key) };
+                }
             }
             let image = self.messaging.context.shard.image();
             let losers = self.merged.borrow_mut().apply(node, change, image.messaging());
@@ -257,9 +264,9 @@ impl Registry {
         }
     }
 
-    /// Sends each new snapshot and status to all shards.
+    /// Replaces the node's snapshot after each change, and sends each new status to all shards.
     async fn run_publisher(self: Rc<Self>) {
-        let (mut queues, mut published_status) = (Arc::default(), Status::default());
+        let mut published_status = Status::default();
         loop {
             self.merge().await;
             let mut status = self.status.get();
@@ -267,21 +274,38 @@ impl Registry {
             self.status.set(status);
             let revision = self.merged.borrow().revision;
             if revision != self.published.get() {
-                queues = Arc::new(self.merged.borrow().queues.clone());
+                self.messaging.temporary.queues.store(Arc::new(self.merged.borrow().queues.clone()));
             } else if status == published_status {
                 self.has_work.notified().await;
                 continue;
             }
-            let publish = |shard| {
-                let queues = Arc::clone(&queues);
-                self.messaging.on_shard(ShardId(shard), move |target| async move {
-                    target.temporary.install(queues, status);
-                })
-            };
-            join_all((0..self.messaging.context.shard.image().shards()).map(publish)).await;
+            let mut shards = self.affected.take();
+            if status != published_status {
+                shards.extend(0..self.messaging.context.mesh.shards());
+            }
+            let notify = move |target: Rc<Messaging>| async move { target.temporary.notify(status) };
+            join_all(shards.into_iter().map(|shard| self.messaging.on_shard(ShardId(shard), notify))).await;
             self.published.set(revision);
             published_status = status;
             self.has_progressed.notify_all();
+        }
+    }
+
+    /// Tells all shards about the changes of the last interval, on the tick at which they wake anyway.
+    async fn run_notices(self: Rc<Self>) {
+        let mut noticed = 0;
+        loop {
+            while self.published.get() == noticed {
+                self.has_progressed.notified().await;
+            }
+            reactor::tick(TEMPORARY_NOTICE_INTERVAL).await;
+            noticed = self.published.get();
+            let notice = |target: Rc<Messaging>| async move {
+                target.drop_outdated_topology();
+                target.temporary.changed.notify_all();
+            };
+            let shards = 0..self.messaging.context.mesh.shards();
+            join_all(shards.map(|shard| self.messaging.on_shard(ShardId(shard), notice))).await;
         }
     }
 

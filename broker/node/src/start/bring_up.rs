@@ -20,12 +20,13 @@ use broker_controller::{ControlClient, ControlOptions, ControlPlane};
 use broker_kafka::handlers::brokers::Brokers;
 use broker_management::StartupDefinitions;
 use broker_metrics::SnapshotRequest;
-use broker_rocketmq::{ClientDirectory, Endpoint};
+use broker_rocketmq::Endpoint;
 use broker_security::auth::listener_security::ListenerSecurity;
 use broker_server::append::call::ProduceCall;
 use broker_server::barrier::ShutdownBarrier;
 use broker_server::client_keys::ClientKeyHasher;
 use broker_server::context::MeshCall;
+use broker_server::node_wide::NodeWide;
 use broker_shard::mesh;
 use storage::{Disks, SharedDirListing};
 
@@ -210,7 +211,7 @@ fn shard_setups(
     let bucket = super::object_storage::open(config, count, open_bucket)?;
     let client_key_hasher = ClientKeyHasher::new(reactor::random_u64());
     let shutdown_barrier = ShutdownBarrier::default();
-    let rocketmq_clients = ClientDirectory::new(count);
+    let node_wide = NodeWide::default();
     let mesh_ends = mesh::shared::<MeshCall>(count, limits::shared_calls_max(count));
     let produce_mesh_ends = mesh::pairwise::<ProduceCall>(count, limits::produce_calls_max(count));
     for (index, (mesh_end, produce_mesh_end)) in (0..count).zip(mesh_ends.into_iter().zip(produce_mesh_ends))
@@ -237,7 +238,7 @@ fn shard_setups(
             addresses: addresses_of(addresses, ShardId(index)),
             brokers: brokers.clone(),
             endpoints: endpoints.clone(),
-            rocketmq_clients: rocketmq_clients.clone(),
+            node_wide: node_wide.clone(),
             security: security.to_vec(),
             dir_listing: dir_listings[disk].clone(),
             exchange: Cell::new(Some(exchange.clone())),

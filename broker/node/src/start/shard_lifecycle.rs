@@ -36,7 +36,7 @@ use broker_metrics::discards::Reason;
 use broker_mqtt::MqttProtocol;
 use broker_mqtt_sessions::Mqtt;
 use broker_replication::{HandoverHook, ReplicaManager};
-use broker_rocketmq::{ClientDirectory, Endpoint, RocketMq};
+use broker_rocketmq::{Endpoint, RocketMq};
 use broker_security::auth::crypto_pool::CryptoPool;
 use broker_security::auth::listener_security::ListenerSecurity;
 use broker_server::append::call::ProduceCall;
@@ -44,11 +44,14 @@ use broker_server::append::reserved_headers::IgnoredDelays;
 use broker_server::barrier::{ShutdownBarrier, ShutdownStep};
 use broker_server::client_keys::ClientKeyHasher;
 use broker_server::context::{self, Context, MeshCall, ShutdownSignal};
+use broker_server::directory::Directory;
 use broker_server::hooks::Hooks;
 use broker_server::monitor::{self, Monitor};
 use broker_server::net::admission::AcceptRateLimiter;
+use broker_server::net::connections::Connections;
 use broker_server::net::unread::UnreadResponses;
 use broker_server::net::{listener, revocation, sweep};
+use broker_server::node_wide::NodeWide;
 use broker_server::rpc::Services;
 use broker_shard::PartitionId;
 use broker_shard::budgets::connection_counts::ConnectionCounts;
@@ -89,7 +92,7 @@ pub(super) struct ShardSetup {
     pub(super) brokers: Vec<Brokers>,
     /// The address to advertise on each RocketMQ listener, by the index of the listener.
     pub(super) endpoints: BTreeMap<usize, Endpoint>,
-    pub(super) rocketmq_clients: ClientDirectory,
+    pub(super) node_wide: NodeWide,
     pub(super) security: Vec<Arc<ListenerSecurity>>,
     pub(super) dir_listing: SharedDirListing,
     /// Recovery takes this, because dropping it lets the other shards continue.
@@ -141,7 +144,7 @@ pub(super) async fn run(setup: ShardSetup) {
     reactor::spawn(Priority::Latency, "image", applying).detach();
     let messaging = Messaging::start(&features);
     let mqtt = Mqtt::start(&messaging);
-    let rocketmq = RocketMq::start(&features, setup.rocketmq_clients.clone());
+    let rocketmq = RocketMq::start(&features);
     if let Some(replica_manager) = &context.replica_manager {
         replica_manager.on_handover(handover_hook(&messaging));
     }
@@ -375,8 +378,11 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Features>, ShardRecovery), St
     if let Some(bucket) = setup.bucket.clone() {
         shard.set_bucket(bucket, config.remote_storage.cache_bytes as usize / mesh.shards() as usize);
     }
+    let connections = Rc::<Connections>::default();
     let replica_manager = setup.cluster.as_ref().map(|(cluster, _)| {
-        ReplicaManager::start(Rc::clone(&shard), config, setup.control.clone(), cluster.clone())
+        let connections = Rc::clone(&connections);
+        let has_clients = move || connections.count() > 0;
+        ReplicaManager::start(Rc::clone(&shard), config, setup.control.clone(), cluster.clone(), has_clients)
     });
     let queue_bytes = Rc::default();
     let context = Rc::new(Context {
@@ -401,13 +407,15 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Features>, ShardRecovery), St
         )),
         unread: Rc::new(UnreadResponses::new(shard.ledger.pool(Budget::Unread).clone())),
         shard,
+        node_wide: setup.node_wide.clone(),
+        directory: Directory::new(&setup.node_wide, mesh.shards(), setup.index),
         produce_mesh: Mesh::new(&setup.produce_mesh_end),
         mesh,
         control: setup.control.clone(),
         config: Arc::clone(config),
         connection_counts: ConnectionCounts::default(),
         accept_rate: AcceptRateLimiter::for_rate(config.network.max_connection_creation_rate),
-        connections: Rc::default(),
+        connections,
         bulk_sends: Rc::default(),
         bulk_receives: Rc::default(),
         quota_buckets: QuotaBuckets::default(),

@@ -46,7 +46,6 @@ mod topics;
 mod transactions;
 mod wake;
 
-pub use directory::ClientDirectory;
 pub use endpoint::Endpoint;
 pub use metrics::RocketMqSnapshot;
 pub use service::RocketMq;

@@ -83,9 +83,6 @@ pub(crate) const CLUSTER_TOPIC_QUEUES: i32 = 16;
 pub(crate) const NEW_TOPIC_MESSAGE_BYTES_MAX: usize = 6 << 20;
 
 // Replies.
-
-/// The number of hashes in a node's directory of clients. With as many names, a lookup finds one needless gateway.
-pub(crate) const DIRECTORY_ROWS: usize = 16 << 10;
 /// The size up to which a reply is sent to every gateway that may have its requester. A larger one goes only to those
 /// that confirm it.
 pub(crate) const SMALL_REPLY_BYTES_MAX: usize = 4 << 10;

@@ -22,7 +22,6 @@ use crate::admin::Admin;
 use crate::calls::{self, Calls, Found, Member, Position, Pulled, Queue};
 use crate::checks::{self, Checks};
 use crate::client::Client;
-use crate::directory::{ClientDirectory, Directory};
 use crate::groups::{GroupTable, Groups};
 use crate::limits::SERVED_CALLS_MAX;
 use crate::metrics::{Metrics, RocketMqSnapshot};
@@ -76,11 +75,11 @@ pub(crate) enum Stage {
 
 impl RocketMq {
     /// Creates the front end of a shard. It serves calls from other shards until it is dropped.
-    pub fn start(features: &Rc<Features>, clients: ClientDirectory) -> Rc<Self> {
+    pub fn start(features: &Rc<Features>) -> Rc<Self> {
         let context = &features.context;
         let (data_calls, group_calls) = (Calls::new(context), Calls::new(context));
         let metrics = Rc::<Metrics>::default();
-        let groups = Groups::new(&group_calls, Directory::new(clients, context.shard.index));
+        let groups = Groups::new(&group_calls, Rc::clone(&context.directory));
         let reads = Reads::new(context);
         let redirects = Redirects::new(context);
         let front_end = Rc::new(Self {

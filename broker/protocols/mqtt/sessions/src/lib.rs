@@ -93,7 +93,7 @@ impl Mqtt {
             traffic: TrafficByVhost::default(),
             budgets: Cell::new(capacity.per_coordinator(&context.shard.image())),
             capacity,
-            routing: gateway::routing::Routing::default(),
+            routing: gateway::routing::Routing::new(&context.node_wide),
             gateway: gateway::ShardState::default(),
             coordinators: Leaders::default(),
             promises: cleaning::Promises::default(),

@@ -6,6 +6,7 @@ use std::rc::Rc;
 
 use broker_ledger::Charge;
 use broker_metadata::view::{Access, Operation};
+use broker_server::directory::{Directory, Listing};
 use broker_server::join::join_all;
 use reactor::Priority;
 use reactor::resource::ClientKey;
@@ -20,7 +21,6 @@ use crate::calls::{
     self, Calls, Changed, Claim, Inspect, Lock, Member, Members, Offsets, OldestCommit, Queue, Seek, Selector,
 };
 use crate::client::Client;
-use crate::directory::{Directory, Listing};
 use crate::limits::{CLIENT_ID_BYTES_MAX, GROUP_ENTRY_BYTES, HEARTBEAT_GROUPS_MAX, LOCK_QUEUES_MAX};
 use crate::request::{Failure, Outcome, Request, Response};
 use crate::{access, topics};

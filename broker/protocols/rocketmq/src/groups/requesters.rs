@@ -7,8 +7,9 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use broker_server::directory::{Directory, Listing};
+
 use crate::client::Client;
-use crate::directory::{Directory, Listing};
 use crate::limits::CLIENT_ID_BYTES_MAX;
 
 /// Separates the two parts of an address.

@@ -70,10 +70,10 @@ async fn find_session(
 ) -> Result<SessionView, Rejection> {
     let consumer = admit(context, request, body.group_id.take(), body.member_id.take(), &body.topics)?;
     let features = &request.protocol.features;
-    let (caller, reach) = (request.caller(context), context.reach());
+    let reach = context.reach();
     Ok(match body.share_session_epoch {
         OPENING_EPOCH => Err(ErrorCode::InvalidShareSessionEpoch),
-        CLOSING_EPOCH => sessions::close(features, &caller, reach, consumer).await,
-        epoch => sessions::advance(features, &caller, reach, consumer, epoch, None).await,
+        CLOSING_EPOCH => sessions::close(features, reach, consumer).await,
+        epoch => sessions::advance(features, reach, consumer, epoch, None).await,
     }?)
 }

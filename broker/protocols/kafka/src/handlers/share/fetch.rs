@@ -149,8 +149,8 @@ async fn update_session(
             ));
         }
         OPENING_EPOCH => sessions::open(features, &caller, reach, &consumer, &update).await,
-        CLOSING_EPOCH => sessions::close(features, &caller, reach, consumer).await,
-        epoch => sessions::advance(features, &caller, reach, consumer, epoch, Some(update)).await,
+        CLOSING_EPOCH => sessions::close(features, reach, consumer).await,
+        epoch => sessions::advance(features, reach, consumer, epoch, Some(update)).await,
     };
     Ok((session?, acknowledgements))
 }

@@ -1,18 +1,18 @@
 //! Finds the coordinators for a publication, and keeps the node's route table current. See [`routes`](crate::routes).
 //!
-//! One shard has the [`Registry`]. After a change, it installs a copy of the table on all shards.
+//! One shard has the [`Registry`]. After a change, it replaces the copy of the table that all shards read.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_config::ids::{ShardAddress, ShardId};
+use arc_swap::ArcSwapOption;
+use broker_config::ids::ShardAddress;
 use broker_metadata::image::{MetadataImage, Topic};
 use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
-use broker_server::join::join_all;
+use broker_server::node_wide::NodeWide;
 use broker_server::rpc;
 use reactor::injected_bugs::{InjectedBug, is_injected};
-use reactor::sync::Semaphore;
 use tracing::warn;
 
 use crate::limits::{REQUEST_TIMEOUT, RETRY_DELAY};
@@ -24,24 +24,23 @@ use crate::routes::{
 use crate::{Mqtt, mapping};
 
 /// The routing state of one shard. It allocates nothing until the sessions topic exists.
-#[derive(Default)]
 pub(crate) struct Routing {
-    /// The table that this shard routes by, after the number of the round that installed it.
-    installed: RefCell<(u64, Option<Arc<RouteTable>>)>,
+    /// The table that the shards of this node route by.
+    installed: Arc<ArcSwapOption<RouteTable>>,
     writer: OnceCell<Box<Writer>>,
 }
 
 /// The state that only [`REGISTRY_SHARD`] has.
 struct Writer {
     registry: RefCell<Registry>,
-    /// Held during a round of installations. The changes that arrive meanwhile share the next round.
-    installing: Semaphore,
-    started_round: Cell<u64>,
-    finished_round: Cell<u64>,
     has_warned: Cell<bool>,
 }
 
 impl Routing {
+    pub(crate) fn new(node: &NodeWide) -> Self {
+        Self { installed: node.get(), writer: OnceCell::new() }
+    }
+
     /// Returns the estimated memory of the node's routes on the shard that maintains them, and 0 on the others.
     pub(crate) fn bytes(&self) -> usize {
         self.writer.get().map_or(0, |writer| writer.registry.borrow().table.bytes())
@@ -57,7 +56,7 @@ impl Mqtt {
         let all = PartitionSet::all(sessions.partitions.len() as i32);
         let term = local_term(&image, sessions);
         let summarized = |partitions| match_summaries(&image, sessions, partitions, vhost, topic);
-        match &self.routing.installed.borrow().1 {
+        match &*self.routing.installed.load() {
             _ if is_injected(InjectedBug::MqttPublishesToAll) => Targets::default().with_unknown(all),
             Some(table) if is_injected(InjectedBug::MqttRoutesWithoutLease) => {
                 table.targets(all, vhost, topic)
@@ -65,7 +64,7 @@ impl Mqtt {
             _ if term.is_none() || !self.has_routing_lease() => Targets::default().with_unknown(all),
             None => Targets::default().with_unknown(summarized(all)),
             // A subscription was acknowledged either before this term, and is then in this image's summary, or after
-            // this shard had its key.
+            // the installed table had its key.
             Some(table) => {
                 let incomplete = if table.term == term { all - table.complete } else { all };
                 let possible = if table.has_overflowed { incomplete } else { summarized(incomplete) };
@@ -80,7 +79,7 @@ impl Mqtt {
         let image = self.messaging.context.shard.image();
         let Some(sessions) = image.topic(MQTT_SESSIONS_TOPIC) else { return PartitionSet::EMPTY };
         let all = PartitionSet::all(sessions.partitions.len() as i32);
-        let unannounced = match &self.routing.installed.borrow().1 {
+        let unannounced = match &*self.routing.installed.load() {
             Some(table) if table.term == local_term(&image, sessions) && self.has_routing_lease() => {
                 table.unannounced_to(all, receiver)
             }
@@ -101,7 +100,7 @@ impl Mqtt {
             Request::Update(update) => {
                 let is_applied = self.apply_routes(&update).await.is_some();
                 if is_applied {
-                    self.install_routes().await?;
+                    self.install_routes();
                 }
                 let token = self.route_writer()?.registry.borrow().token;
                 Some(Response::Updated(Receipt {
@@ -130,9 +129,6 @@ impl Mqtt {
         let writer = self.routing.writer.get_or_init(|| {
             Box::new(Writer {
                 registry: RefCell::new(Registry::new(self.capacity.routes)),
-                installing: Semaphore::new(1),
-                started_round: Cell::new(0),
-                finished_round: Cell::new(0),
                 has_warned: Cell::new(false),
             })
         });
@@ -165,29 +161,11 @@ impl Mqtt {
         }
     }
 
-    /// Waits until all shards have the changes so far. Returns `None` if one of them is not running.
-    async fn install_routes(&self) -> Option<()> {
-        let writer = self.routing.writer.get()?;
-        let earlier_round = writer.started_round.get();
-        let _permit = writer.installing.acquire(1).await;
-        if writer.finished_round.get() > earlier_round {
-            return Some(());
+    /// Makes all shards route by the changes so far. This wakes none of them.
+    fn install_routes(&self) {
+        if let Some(writer) = self.routing.writer.get() {
+            self.routing.installed.store(Some(Arc::new(writer.registry.borrow().table.clone())));
         }
-        writer.started_round.update(|round| round + 1);
-        let (round, table) = (writer.started_round.get(), Arc::new(writer.registry.borrow().table.clone()));
-        let install = |shard| {
-            let table = Arc::clone(&table);
-            self.messaging.on_shard(ShardId(shard), move |messaging| async move {
-                let mqtt = Self::of(&messaging)?;
-                // A canceled round can arrive late.
-                if mqtt.routing.installed.borrow().0 < round {
-                    mqtt.routing.installed.replace((round, Some(table)));
-                }
-                Some(())
-            })
-        };
-        let results = join_all((0..self.messaging.context.mesh.shards()).map(install)).await;
-        results.into_iter().all(|result| result.flatten().is_some()).then(|| writer.finished_round.set(round))
     }
 
     /// Copies the routes of incomplete partitions from other nodes, since a partition without a leader cannot advertise
@@ -211,9 +189,7 @@ impl Mqtt {
                 {
                     (wanted, next) = (registry()?.borrow_mut().merge(&page), page.next);
                 }
-                while self.install_routes().await.is_none() && !context.stopping.has_begun() {
-                    reactor::sleep(RETRY_DELAY).await;
-                }
+                self.install_routes();
             }
         }
         Some(())
