@@ -30,6 +30,8 @@ pub(crate) struct Arguments {
     pub(crate) id: Option<u64>,
     /// Whether a new backup must not reuse the objects of an earlier one.
     pub(crate) full: bool,
+    /// Whether the schedule has started a new backup. The broker sets this.
+    pub(crate) scheduled: bool,
     /// A regular expression for the names of the topics to restore.
     pub(crate) topics: Option<String>,
     pub(crate) replication_factor: Option<i16>,

@@ -48,6 +48,7 @@ pub(crate) async fn describe(context: &Context, bucket: &Bucket) -> Result<Vec<B
         match index {
             Ok(index) => Backup {
                 created: Some(index.created_ms),
+                scheduled: Some(index.scheduled),
                 topics: Some(index.topics),
                 size_bytes: Some(index.bytes),
                 added_bytes: Some(index.added_bytes),
@@ -161,13 +162,18 @@ pub(crate) async fn delete(driver: &Driver) -> Result {
     collect_garbage(driver).await
 }
 
-/// Deletes the backups beyond `backup.keep`.
+/// Deletes the scheduled backups beyond `backup.keep`. A backup whose index cannot be read stays, and fails the cleanup.
 pub(crate) async fn prune(driver: &Driver) -> Result {
     driver.confirm_ownership().await?;
     let keep = driver.context.shard.dynamic_settings().backup.keep as usize;
-    for backup in list(&driver.bucket()?, Some(&driver.own_backup(0).cluster)).await?.iter().rev().skip(keep)
-    {
-        driver.bucket()?.delete(&backup.root_key()).await?;
+    let (bucket, mut scheduled) = (&driver.bucket()?, Vec::new());
+    for backup in list(bucket, Some(&driver.own_backup(0).cluster)).await? {
+        if Index::read(bucket, &backup.root_key()).await.is_ok_and(|index| index.scheduled) {
+            scheduled.push(backup);
+        }
+    }
+    for backup in scheduled.iter().rev().skip(keep) {
+        bucket.delete(&backup.root_key()).await?;
     }
     collect_garbage(driver).await
 }

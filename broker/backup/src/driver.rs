@@ -81,7 +81,8 @@ async fn step(context: &Rc<Context>) -> Result {
     // A cluster without topics may be waiting for a restore.
     let is_due = next_backup_ms(&image).is_some_and(|due_ms| due_ms <= reactor::wall_clock_ms());
     if is_due && image.topic_count() > 0 {
-        state::propose(context, vec![Arguments::default().request(OperationKind::Create)?]).await?;
+        let arguments = Arguments { scheduled: true, ..Arguments::default() };
+        state::propose(context, vec![arguments.request(OperationKind::Create)?]).await?;
     }
     Ok(())
 }

@@ -36,6 +36,9 @@ pub(crate) struct Index {
     pub(crate) key: String,
     /// The time of the cut, in milliseconds since the Unix epoch.
     pub(crate) created_ms: i64,
+    /// Whether the schedule made the backup, and may therefore delete it. Backups of 0.1.0 lack this field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) scheduled: bool,
     pub(crate) topics: usize,
     /// The size of all objects of records that the backup refers to.
     pub(crate) bytes: u64,

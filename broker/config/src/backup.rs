@@ -8,8 +8,8 @@ settings! {
         /// The time from the end of one cluster backup to the start of the next; 0 disables scheduled backups. A
         /// failed backup is repeated after five minutes at most. Requires remote.log.storage.url.
         "backup.interval.ms" => interval_ms: i64 = Some("0"), scope: Scope::ClusterWide, check: Check::AtLeast(0);
-        /// The number of cluster backups to keep. Older ones are deleted after each successful backup, whether it
-        /// was scheduled or requested.
+        /// The number of scheduled cluster backups to keep. Older ones are deleted after each successful backup.
+        /// Backups that a user has created stay until a user deletes them.
         "backup.keep" => keep: i32 = Some("7"), scope: Scope::ClusterWide, check: Check::Between(1, 1_000);
     }
 }

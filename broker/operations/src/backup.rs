@@ -106,7 +106,7 @@ pub struct Overview {
     pub cluster: String,
     /// The time between scheduled backups.
     pub interval_ms: Option<i64>,
-    /// The number of backups that are kept.
+    /// The number of scheduled backups that are kept.
     pub keep: i32,
     /// The time of the last successful backup, in milliseconds since the Unix epoch.
     pub last_backup: Option<i64>,
@@ -184,6 +184,9 @@ pub struct Backup {
     /// The time of its cut, in milliseconds since the Unix epoch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub created: Option<i64>,
+    /// Whether the schedule made it, so that `backup.keep` applies.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scheduled: Option<bool>,
     /// The number of topics.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub topics: Option<usize>,

@@ -44,7 +44,8 @@ export function backups() {
     { title: "Actions", show: cancel },
   ]);
   const cluster = { key: "cluster", show: (row) => (row.own ? "This cluster" : row.cluster) };
-  const columns = [cluster, "id", "created", "topics", "size_bytes", "added_bytes", "error"];
+  const scheduled = { key: "scheduled", show: (row) => (row.error ? "" : row.scheduled ? "Yes" : "No") };
+  const columns = [cluster, "id", "created", scheduled, "topics", "size_bytes", "added_bytes", "error"];
   const list = table("Backups", [...columns, { title: "Actions", show: backupActions }], {
     empty: "No backups. Cluster backups are stored at remote.log.storage.url.",
   });
@@ -60,7 +61,7 @@ export function backups() {
         "Last backup": time(status.last_backup, "Never"),
         "Next backup": time(status.next_backup, "Not scheduled"),
         Interval: duration(status.interval_ms),
-        "Backups to keep": String(status.keep),
+        "Scheduled backups to keep": String(status.keep),
       });
       operations.show(status.operations);
       // Object stores charge for requests, so the backups are listed again only after an operation has advanced.

@@ -18,7 +18,7 @@ use crate::format::{self, BackupId, Index};
 use crate::job::Progress;
 use crate::limits::PAGE_ITEMS;
 
-/// Creates a backup, and deletes the backups that exceed `backup.keep`.
+/// Creates a backup, and deletes the scheduled backups that exceed `backup.keep`.
 pub(crate) async fn run(driver: &Driver) -> Result {
     if driver.operation.phase != Phase::Finishing {
         driver.confirm_ownership().await?;
@@ -64,6 +64,7 @@ async fn write(driver: &Driver, backup: &BackupId) -> Result {
         format: storage::FORMAT_VERSION,
         key: backup.new_key("index")?,
         created_ms: cut.time_ms,
+        scheduled: driver.arguments.scheduled,
         topics: cut
             .image
             .topics_unordered()

@@ -27,16 +27,19 @@ fn back_up_events(bucket: &Bucket) -> Cluster {
 }
 
 #[test]
-fn schedule_keeps_the_newest_backups_and_the_objects_that_they_share() {
+fn schedule_keeps_its_newest_backups_all_manual_ones_and_the_objects_that_they_share() {
     let bucket = Bucket::new();
     let cluster = back_up_events(&bucket);
     let cli = cluster.cli();
     assert!(cli.json("backup list")[1]["added_bytes"].as_u64().unwrap() < 200_000);
     cli.ok("config set backup.keep=2 backup.interval.ms=200");
-    eventually_within(LONG_TIMEOUT, "the first backups are deleted", || ids(&cli)[0] > 2);
+    eventually_within(LONG_TIMEOUT, "the first scheduled backups are deleted", || ids(&cli).get(2) > Some(&4));
     cli.ok("config unset backup.interval.ms");
     cli.ok("backup wait");
-    assert_eq!(ids(&cli).len(), 2);
+    cli.ok("backup create --cluster");
+    let listed = cli.json("backup list");
+    let scheduled: Vec<_> = listed.as_array().unwrap().iter().map(|row| row["scheduled"] == true).collect();
+    assert_eq!(scheduled, [false, false, true, true, false], "{listed}");
     for id in ids(&cli) {
         cli.ok(&format!("backup check --cluster --id {id}"));
         cli.ok(&format!("backup delete {id}"));
