@@ -8,6 +8,7 @@ use broker_config::topic_config::{DURABILITY, MESSAGE_TYPE, ROCKETMQ_GROUP};
 use broker_controller::ControlClient;
 use broker_controller::command::{Command, CommandError, Mode};
 use broker_controller::commands::create_topic::CreateTopic;
+use broker_controller::commands::ensure_topic::CreateOnFirstUse;
 use broker_controller::mutation_quota::{Enforcement, MutationQuota};
 use broker_metadata::access::audit;
 use broker_metadata::client_quotas::Quota;
@@ -30,6 +31,8 @@ use crate::outcome::{Failure, Outcome};
 
 /// The topic whose route clients use to send to a topic that does not exist yet.
 pub(crate) const AUTO_CREATE_TOPIC: &str = "TBW102";
+/// The topic to which clients send their message traces.
+const TRACE_TOPIC: &str = "RMQ_SYS_TRACE_TOPIC";
 
 /// Returns the number of queues of a *system topic*, which has a route before its first send creates it.
 ///
@@ -39,7 +42,7 @@ pub(crate) fn system_queue_count(client: &Client, name: &str) -> Option<i32> {
     if name == config.cluster_name {
         Some(CLUSTER_TOPIC_QUEUES)
     } else {
-        (name == config.broker_name).then_some(1)
+        (name == config.broker_name || name == TRACE_TOPIC).then_some(1)
     }
 }
 
@@ -55,7 +58,7 @@ pub(crate) async fn ensure_topic(client: &Client, name: &str, queues: i32) -> Ou
         found => return found,
     }
     let queues = system_queue_count(client, name).unwrap_or(queues.clamp(1, AUTO_CREATED_QUEUES_MAX));
-    let creating = create_topic(client, name, queues, None);
+    let creating = create_topic(client, name, queues, None, system_queue_count(client, name).is_none());
     // Boxed to keep the future of every connection small.
     let created = Box::pin(reactor::timeout(RETRY_TIMEOUT, creating)).await;
     created.map_err(|_| Failure::system(format!("topic {name} is still being created")))??;
@@ -63,12 +66,14 @@ pub(crate) async fn ensure_topic(client: &Client, name: &str, queues: i32) -> Ou
 }
 
 /// Creates a topic unless it exists. This needs `Create` on the topic, or `Read` on the group of a retry or dead-letter
-/// topic, which always gets one queue.
+/// topic, which always gets one queue. For the trace topic with its single queue, `Write` is enough.
+/// Other topics get only a share of the partition limit if `is_first_use`.
 pub(crate) async fn create_topic(
     client: &Client,
     name: &str,
     queues: i32,
     message_type: Option<&str>,
+    is_first_use: bool,
 ) -> Outcome<()> {
     if name == AUTO_CREATE_TOPIC || topic_name::is_internal(name) {
         return Err(Failure::new(NO_PERMISSION, format!("the topic name {name} is reserved")));
@@ -112,7 +117,10 @@ pub(crate) async fn create_topic(
         created
     } else {
         topic.configs.push(setting("max.message.bytes", &NEW_TOPIC_MESSAGE_BYTES_MAX.to_string()));
-        propose(client, topic).await
+        if name == TRACE_TOPIC && queues == 1 && message_type.is_none() {
+            access::topic_name(client, name, Operation::Write)?;
+            propose_with(&control(client, &Session::INTERNAL), topic).await
+        } else if is_first_use { propose(client, CreateOnFirstUse(topic)).await } else { propose(client, topic).await }
     };
     match created {
         Err(error) if error.code != ErrorCode::TopicAlreadyExists => Err(Failure::new(

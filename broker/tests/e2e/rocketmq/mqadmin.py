@@ -161,7 +161,7 @@ class MqAdmin5(RocketMqTest):
     def test_unsupported_commands_explain_themselves(self):
         self.fill()
         for command, reason in {
-            f"updateTopic -c {CLUSTER} -t {self.topic} -r 1 -w 1": "cannot be reduced",
+            f"updateTopic -c {CLUSTER} -t {self.topic} -r 1 -w 2": "must be equal",
             f"updateTopicPerm -c {CLUSTER} -t {self.topic} -p 4": "corelane user grant",
             f"updateBrokerConfig -c {CLUSTER} -k a -v b": "not supported",
         }.items():

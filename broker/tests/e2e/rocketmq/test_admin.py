@@ -32,7 +32,7 @@ class Topics(RocketMqTest):
 
     def test_setting_takes_effect_or_is_rejected(self):
         topic, client = self.create_topic(queues=2), self.client()
-        for fields in {"queues": 1}, {"queues": -1}, {"readQueueNums": 4}, {"perm": 4}, {"attributes": "+cleanup.policy=COMPACTION"}:
+        for fields in {"queues": -1}, {"readQueueNums": 4}, {"perm": 4}, {"attributes": "+cleanup.policy=COMPACTION"}:
             self.assert_code(client.create_topic(topic, **{"queues": 3} | fields), NOT_SUPPORTED, topic)
         for queues in 2, 3:
             client.create_topic(topic, queues, attributes="+message.type=FIFO").ok()

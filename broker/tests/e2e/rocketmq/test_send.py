@@ -222,6 +222,10 @@ class Settings(RocketMqTest):
         self.assert_code(self.client().send(self.topic), NO_TOPIC)
         self.assertEqual(self.client().send(self.retry_topic, queue=3).ok()["queueId"], 0)
 
+    def test_trace_topic_has_a_route_and_is_created_by_its_first_message(self):
+        self.client().route("RMQ_SYS_TRACE_TOPIC").ok()
+        self.assertEqual(self.client().send("RMQ_SYS_TRACE_TOPIC").ok()["queueId"], 0)
+
     def test_async_durability_spares_half_messages_and_retries(self):
         client, topic = self.client(), self.create_topic()
 

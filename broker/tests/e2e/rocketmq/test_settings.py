@@ -16,6 +16,14 @@ class Topics(RocketMqTest):
             self.assertEqual((data["writeQueueNums"], data["perm"]), (queues, 7))
 
     @corelane_only
+    def test_request_for_fewer_queues_succeeds_and_removes_none(self):
+        client = self.client()
+        for queues in 4, 2:
+            client.create_topic(self.topic, queues).ok()
+        [data] = client.route(self.topic).ok().json()["queueDatas"]
+        self.assertEqual(data["writeQueueNums"], 4)
+
+    @corelane_only
     def test_message_type_is_stored_and_defaults_to_mixed(self):
         client = self.client()
         for attribute, expected in ("+message.type=FIFO", "FIFO"), (None, "FIFO"), ("-message.type", "MIXED"):

@@ -105,7 +105,7 @@ impl Update<'_> {
     async fn apply(&self, client: &Client) -> Outcome<()> {
         let (count, message_type) = (self.validate()?, self.message_type()?);
         let Ok(topic) = access::topic(client, self.name, Operation::Describe) else {
-            return topics::create_topic(client, self.name, count, message_type).await;
+            return topics::create_topic(client, self.name, count, message_type, false).await;
         };
         let needs_timers =
             self.attributes.iter().any(|(_, value)| matches!(*value, "DELAY" | "TRANSACTION" | "MIXED"));
@@ -118,10 +118,6 @@ impl Update<'_> {
             );
             return Err(self.unsupported(&reason));
         }
-        let current = queue_count(client, &topic);
-        if count < current {
-            return Err(self.unsupported(&format!("its {current} queues cannot be reduced to {count}")));
-        }
         if let Some(value) = message_type.filter(|value| *value != topic.config.message_type) {
             let set = ConfigOperation { name: MESSAGE_TYPE.into(), operation: 0, value: Some(value.into()) };
             let change = ConfigChange::Incremental(vec![set]);
@@ -129,7 +125,8 @@ impl Update<'_> {
                 AlterConfigs { resource_type: RESOURCE_TOPIC, resource_name: topic.name.clone(), change };
             topics::propose(client, command).await?;
         }
-        if count > current {
+        // The count is that of one RocketMQ broker, whereas the topic has the queues of all that it replaces.
+        if count > queue_count(client, &topic) {
             let command = CreatePartitions { topic: topic.name.clone(), count, assignments: None };
             topics::propose(client, command).await?;
         }
