@@ -5,8 +5,11 @@ use crate::queue::QueueSettings;
 use crate::topic_config::Overrides;
 
 pub(crate) const OFFSET_RESET: &str = "share.auto.offset.reset";
-pub(crate) const BACKOFF: &str = "share.redelivery.backoff.ms";
+/// The group setting that lists the delays before redeliveries.
+pub const BACKOFF: &str = "share.redelivery.backoff.ms";
 pub(crate) const FILTER: &str = "share.filter";
+/// The group setting that distinguishes a declared queue from a group that a client has created.
+pub const BACKLOG_LIMIT: &str = "share.backlog.limit.enable";
 /// The group setting that names the dead-letter topic.
 pub const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
 
@@ -52,6 +55,8 @@ pub struct ShareConfig {
     pub allows_renewal: bool,
     /// Whether `share.isolation.level` is `read_committed`.
     pub reads_committed: bool,
+    /// `share.backlog.limit.enable`.
+    pub has_backlog_limit: bool,
     /// `share.auto.offset.reset`.
     pub offset_reset: OffsetReset,
     /// Whether the group has set `share.auto.offset.reset`.
@@ -79,6 +84,11 @@ impl ShareConfig {
         let is = |name: &str, value: &str| text(name).is_some_and(|text| text.eq_ignore_ascii_case(value));
         let number = |name: &str| text(name)?.parse::<i32>().ok();
         let default_limit = overrides.and_then(preset_delivery_limit).unwrap_or(broker.delivery_limit);
+        // A user who turns dead letters off has not chosen a delivery limit, so a failing record keeps being retried.
+        let is_unlimited = text(DEAD_LETTER_TOPIC) == Some("")
+            && text("share.delivery.count.limit").is_none()
+            && overrides.and_then(preset_delivery_limit).is_none();
+        let default_deaths_max = if is_unlimited { 0 } else { 1_000 };
         Self {
             lock_duration_ms: number("share.record.lock.duration.ms").unwrap_or(broker.lock_ms),
             delivery_limit: number("share.delivery.count.limit").unwrap_or(default_limit).clamp(1, 32_767)
@@ -86,6 +96,7 @@ impl ShareConfig {
             locks_max: number("share.partition.max.record.locks").unwrap_or(broker.locks).max(1) as u32,
             allows_renewal: !is("share.renew.acknowledge.enable", "false"),
             reads_committed: is("share.isolation.level", "read_committed"),
+            has_backlog_limit: !is(BACKLOG_LIMIT, "false"),
             offset_reset: text(OFFSET_RESET).and_then(parse_offset_reset).unwrap_or(OffsetReset::Latest),
             has_offset_reset: text(OFFSET_RESET).is_some(),
             backoff_ms: text(BACKOFF).and_then(parse_backoff).unwrap_or_default(),
@@ -99,7 +110,7 @@ impl ShareConfig {
             dead_letter_topic: text(DEAD_LETTER_TOPIC).filter(|name| !name.is_empty()).map(str::to_owned),
             copies_dead_records: is("errors.deadletterqueue.copy.record.enable", "true"),
             dead_letters_per_minute_max: number("share.dead.letters.per.minute.max")
-                .map_or(1_000, |limit| u64::try_from(limit).unwrap_or(u64::MAX)),
+                .map_or(default_deaths_max, |limit| u64::try_from(limit).unwrap_or(u64::MAX)),
         }
     }
 
@@ -112,6 +123,11 @@ impl ShareConfig {
             self.dead_letters_per_minute_max = 0;
         }
     }
+}
+
+/// Returns whether a group setting applies only to share groups.
+pub fn is_share_setting(name: &str) -> bool {
+    name.starts_with("share.") || name.starts_with("errors.")
 }
 
 /// Returns the default delivery limit of a group whose backoff is a preset. It replaces the broker's default.
@@ -222,6 +238,18 @@ mod tests {
         );
         let limited = overrides(&[(BACKOFF, "rocketmq"), ("share.delivery.count.limit", "3")]);
         assert_eq!(ShareConfig::resolve(Some(&limited), &broker()).delivery_limit, 3);
+    }
+
+    #[test]
+    fn group_that_turns_dead_letters_off_gives_up_records_only_at_its_own_limit() {
+        let deaths_max = |settings: &[(&str, &str)]| {
+            ShareConfig::resolve(Some(&overrides(settings)), &broker()).dead_letters_per_minute_max
+        };
+        let off = (DEAD_LETTER_TOPIC, "");
+        assert_eq!(deaths_max(&[off]), 0);
+        assert_eq!(deaths_max(&[off, ("share.delivery.count.limit", "5")]), 1_000);
+        assert_eq!(deaths_max(&[off, (BACKOFF, "rocketmq")]), 1_000);
+        assert_eq!(deaths_max(&[]), 1_000);
     }
 
     #[test]

@@ -48,6 +48,21 @@ pub fn parking_topic(topic: &str) -> String {
     format!("{topic:.length$}{PARKING_SUFFIX}", length = TOPIC_NAME_BYTES_MAX - PARKING_SUFFIX.len())
 }
 
+/// Returns the default name of a share group's dead-letter topic. `namespace` is the prefix of the group's namespace, or
+/// is empty, and `prefix` is the one that the broker requires.
+///
+/// If the group ID has to be changed or shortened, the name ends in its hash, so that groups do not share a topic.
+pub fn dead_letter_topic(group: &str, namespace: &str, prefix: &str) -> String {
+    let prefix = if prefix.is_empty() { "dlq." } else { prefix };
+    let name = format!("{namespace}{prefix}{}", group.strip_prefix(namespace).unwrap_or(group));
+    if check(&name).is_ok() {
+        return name;
+    }
+    let name = name.replace(|c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c), "-");
+    let hash = group.bytes().fold(0_u32, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
+    format!("{name:.length$}-{hash:08x}", length = TOPIC_NAME_BYTES_MAX - 9)
+}
+
 /// Validates a topic name.
 ///
 /// # Errors

@@ -48,10 +48,38 @@ pub const USER_INCARNATIONS: Gate = Gate {
 pub const NODE_WIDE_CALLS: Gate =
     Gate { version: 28, feature: "Sharing connections between shards", is_used_by: |_| false };
 
+/// The rejection of delays on topics that do not honor them. Opening it stores `delay.headers.ignore=true` on the
+/// existing ones.
+pub const REJECTED_DELAYS: Gate = Gate { version: 28, feature: "Rejecting delays", is_used_by: |_| false };
+
+/// The record of a replication factor that was capped at the number of nodes. A topic without one keeps its factor.
+pub const WANTED_REPLICAS: Gate = Gate {
+    version: 28,
+    feature: "Adding replicas as the cluster grows",
+    is_used_by: |record| matches!(record, Record::WantedReplicas { .. }),
+};
+
+/// The symptom of a dead-letter route that leads nowhere, in the reports that nodes exchange.
+pub const DEAD_END_FINDINGS: Gate =
+    Gate { version: 28, feature: "Reporting dead-letter routes", is_used_by: |_| false };
+
+/// The call that passes a Kafka producer's batch on to its partition's leader.
+pub const FORWARDED_PRODUCE: Gate =
+    Gate { version: 28, feature: "Forwarding a producer's batches", is_used_by: |_| false };
+
+/// The queries with which the leader of a partition finds its queues and consumer groups before it deletes records.
+pub const RETENTION_QUERIES: Gate =
+    Gate { version: 28, feature: "Keeping consumed records for consumer groups", is_used_by: |_| false };
+
 /// The features that are newer than [`OLDEST`].
 const GATES: &[Gate] = &[
     USER_INCARNATIONS,
     NODE_WIDE_CALLS,
+    RETENTION_QUERIES,
+    FORWARDED_PRODUCE,
+    DEAD_END_FINDINGS,
+    WANTED_REPLICAS,
+    REJECTED_DELAYS,
     #[cfg(any(test, feature = "test-support"))]
     Gate {
         version: NEXT,

@@ -95,6 +95,8 @@ pub enum Symptom {
     FallingBehind,
     /// Dead letters accumulate. The count is the new ones. See [`Growth`].
     DeadLetters,
+    /// The dead-letter route of a queue or a share group leads nowhere. The count is 0.
+    DeadEnd,
 }
 
 /// One entry of the list "Needs attention". Findings with the same symptom, subject and client are merged: their counts
@@ -227,7 +229,7 @@ impl Subject {
 }
 
 impl Symptom {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::DiskFilling,
         Self::ForwardPaused,
         Self::Stuck,
@@ -236,6 +238,7 @@ impl Symptom {
         Self::NoConsumers,
         Self::FallingBehind,
         Self::DeadLetters,
+        Self::DeadEnd,
     ];
 
     /// Returns the name in JSON and in metric labels.
@@ -249,6 +252,7 @@ impl Symptom {
             Self::NoConsumers => "no-consumers",
             Self::FallingBehind => "falling-behind",
             Self::DeadLetters => "dead-letters",
+            Self::DeadEnd => "dead-end",
         }
     }
 }

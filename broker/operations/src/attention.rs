@@ -38,8 +38,8 @@ pub struct Attention {
 /// One symptom.
 #[derive(Serialize, Deserialize)]
 pub struct Entry {
-    /// `disk-filling`, `forward-paused`, `stuck`, `rebalancing`, `nearly-full`, `no-consumers`, `falling-behind` or
-    /// `dead-letters`.
+    /// `disk-filling`, `forward-paused`, `stuck`, `rebalancing`, `nearly-full`, `no-consumers`, `falling-behind`,
+    /// `dead-letters` or `dead-end`.
     pub symptom: String,
     /// The resource that has the symptom.
     #[serde(flatten)]

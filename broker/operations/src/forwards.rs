@@ -11,6 +11,14 @@ crate::operations! {
     "forwards/list": List => Page<Forward>;
     "forwards/status": Status => Counts;
     "forwards/transfer": Transfer => Transferred;
+    "forwards/dead-letter-topic": DeadLetterTopic => String;
+}
+
+/// Returns the default name of a share group's dead-letter topic, to a client that may change the group's settings.
+#[derive(Serialize, Deserialize)]
+pub struct DeadLetterTopic {
+    /// The ID of the group, which need not exist.
+    pub group: String,
 }
 
 /// Lists the forwards in the order of their IDs.

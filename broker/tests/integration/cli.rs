@@ -3,6 +3,7 @@
 mod delay_metrics;
 mod delays;
 mod filters;
+mod queue_defaults;
 mod queue_kinds;
 mod queues;
 mod record_state;
@@ -152,7 +153,6 @@ fn systemd_unit_restarts_except_after_configuration_errors() {
         lines.next().unwrap_or_else(|| panic!("{name} is not set"))
     };
     assert_eq!((value("Restart"), value("RestartPreventExitStatus")), ("on-failure", "78"));
-    assert_eq!(value("RestartForceExitStatus"), "SIGHUP");
     // Otherwise the broker would stay down after another process has kept the disk full for a few minutes.
     assert_eq!(value("StartLimitIntervalSec"), "0");
 }

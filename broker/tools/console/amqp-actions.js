@@ -41,6 +41,7 @@ export function declareQueue(vhost) {
     { name: "message_ttl", label: "Message TTL", placeholder: "none, or 30s, 1h, 7d" },
     { name: "max_length", label: "Maximum length", type: "number", min: 0, placeholder: "unlimited" },
     { name: "dead_letter_exchange", label: "Dead-letter exchange", placeholder: "none" },
+    { name: "dead_letter_routing_key", label: "Dead-letter routing key", placeholder: "that of each message" },
   ];
   return declare("queue", vhost, [DEFAULT_TYPE, "classic", "quorum", "stream", "jms"], fields, "x-max-priority=5");
 }

@@ -90,8 +90,9 @@ function createAction() {
       { name: "from", label: "Start at", value: "beginning", placeholder: POSITION_HINT },
       { ...FILTER_FIELD, title: null, help: "The broker evaluates the filter, so its names are headers, not JSON fields." },
       { name: "limit", label: "Delivery limit", type: "number", min: 1, placeholder: "broker default" },
-      { name: "backoff", label: "Delays before retries", placeholder: "none; for example 1s,10s,5m or rocketmq" },
-      { name: "dead_letter_topic", label: "Dead-letter topic", placeholder: "none; for example dlq.orders" },
+      { name: "backoff", label: "Delays before retries", placeholder: "1s,10s,1m,5m; or none, or rocketmq" },
+      { name: "dead_letter_topic", label: "Dead-letter topic", placeholder: "dlq. and the name of the group" },
+      { name: "no_dead_letters", label: "No dead-letter topic", type: "checkbox" },
       { name: "order", label: "Delivery order", choices: Object.keys(orders) },
       {
         name: "settings",
@@ -109,7 +110,7 @@ function createAction() {
         option("--filter", form.filter.trim()),
         option("--delivery-limit", form.limit),
         option("--backoff", form.backoff),
-        option("--dead-letter-topic", form.dead_letter_topic),
+        form.no_dead_letters ? ["--dead-letter-topic="] : option("--dead-letter-topic", form.dead_letter_topic),
         orders[form.order],
         optionPerLine("--config", form.settings),
       ),
@@ -194,7 +195,7 @@ function queue(group, requestedTab) {
     await tab.refresh(read, description);
   }
   const remove = action("Delete", `Delete ${group}`, {
-    warning: "The group's delivery state is deleted permanently. The records stay in their topics.",
+    warning: "The group's delivery state and settings are deleted permanently. The records stay in their topics.",
     args: () => command("group delete", [group]),
     redirect: route("queues"),
   });

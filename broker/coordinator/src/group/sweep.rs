@@ -16,7 +16,7 @@ use wire::kafka::{Str, Uuid};
 
 use super::appends::{AppendResult, Completion};
 use super::classic::{ClassicGroup, GroupState};
-use super::consumer::Catalog;
+use super::consumer::{Catalog, GroupType};
 use super::cursor::ScanCursor;
 use super::effects::{Now, TimerKey};
 use super::group_coordinator::GroupCoordinator;
@@ -202,7 +202,10 @@ impl<T> GroupCoordinator<T> {
         // Offsets deleted by earlier steps are no longer counted.
         let nothing_left = offsets.map_or(0, GroupOffsets::count) == step.records.len() - records_before;
         let is_empty = group.state() == GroupState::Empty && !self.consumer_groups.is_in_use(id);
-        if nothing_left && is_empty && !is_external && !group.has_pending_members() {
+        // Only a user deletes such a group, because its settings go with it.
+        let is_configured = self.group_type(id) == Some(GroupType::Share)
+            && topics.is_some_and(|topics| topics.catalog().has_share_settings(id));
+        if nothing_left && is_empty && !is_external && !is_configured && !group.has_pending_members() {
             if let Some(group) = self.groups.get_mut(id) {
                 group.transition_to(GroupState::Dead, self.fx.now.wall_ms);
             }

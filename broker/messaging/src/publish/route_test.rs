@@ -7,7 +7,8 @@ use broker_metadata::messaging::exchange::Exchange;
 use broker_metadata::messaging::queue::QueueDefinition;
 use broker_metadata::messaging::vhost::Vhost;
 use bytes::Bytes;
-use wire::kafka::Uuid;
+use wire::amqp::properties::Properties;
+use wire::kafka::{Str, Uuid};
 use wire_mqtt::topic;
 
 use super::routing::Router;
@@ -30,6 +31,22 @@ pub fn routing_key_of(name: &str) -> Option<Bytes> {
         .then(|| topic::to_routing_key(name.as_bytes()).into())
 }
 
+/// Returns whether a message from `exchange` may reach a destination. With a `key`, only messages with that routing key
+/// count. The result is `true` wherever it depends on a message's contents.
+pub(crate) fn may_reach(topology: &Topology, vhost: &Vhost, exchange: &Exchange, key: Option<&Str>) -> bool {
+    let has_destinations = exchange.name.is_empty()
+        || exchange.name == crate::mqtt::EXCHANGE
+        || exchange.alternate.is_some()
+        || topology.bindings(vhost).any(|bindings| bindings.with_source(&exchange.name).next().is_some());
+    let Some(key) = key.filter(|_| has_destinations) else { return has_destinations };
+    let mut properties = Vec::new();
+    Properties::default().encode(&mut properties);
+    let message =
+        Message { routing_key: key.as_bytes().clone(), properties: properties.into(), ..Message::default() };
+    let found = Router::new(topology, vhost, &message).without_pauses().route(exchange);
+    found.is_routable() || found.reaches_mqtt || found.depends_on_headers
+}
+
 /// Routes a message from `exchange`, regardless of the permissions of any publisher.
 pub fn route<'a>(
     messaging: &Messaging,
@@ -46,6 +63,7 @@ pub fn route<'a>(
         found.paused.is_some() || matching.any(|rule| rules::check_running(messaging, rule).is_err());
     let notes = [
         (exchange.is_internal, "The exchange is internal, so clients cannot publish to it."),
+        (found.invalid_delay.is_some(), "The publish would be refused, because its x-delay is malformed or too long."),
         (is_delayed, "A delayed exchange holds the message until its x-delay has passed."),
         (
             is_paused,

@@ -3,6 +3,7 @@
 //! Each decision is made once for a [`Topology`]. A caller that gets a [`Held`] must keep its message or reject the
 //! publish.
 
+mod dead_ends;
 mod monitor;
 
 use std::cell::RefCell;

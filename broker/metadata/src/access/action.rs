@@ -12,7 +12,7 @@ use crate::records::acl::{Access, CLUSTER, Resource};
 use crate::session::{Principal, Session};
 
 /// The name by which permissions refer to the default exchange.
-pub(super) const DEFAULT_EXCHANGE: &str = "amq.default";
+pub(crate) const DEFAULT_EXCHANGE: &str = "amq.default";
 
 /// The client, or the owner of a forward, whose permissions apply.
 #[derive(Debug, Clone, Copy)]

@@ -205,7 +205,7 @@ impl<'a> Owner<'a> {
     /// Checks that the owner may publish to every queue that a forward with this target can reach. On the default
     /// exchange, only that check limits a user with grants on single queues, and an unowned forward no longer has it.
     pub fn check_all_destinations(&self, target: &End) -> Checked {
-        if target.kind == "exchange" && !target.name.is_empty() {
+        if target.kind == "exchange" && !matches!(target.name.as_str(), "" | DEFAULT_EXCHANGE) {
             return Ok(());
         }
         let vhost = self.vhost().filter(|_| target.kind == "queue");

@@ -30,6 +30,7 @@ mod reason;
 mod tests;
 mod vhost;
 
+pub(crate) use self::action::DEFAULT_EXCHANGE;
 pub use self::action::{Action, Actor, QueueOperation, Role, VhostAction};
 pub use self::decision::{Denial, Explanation};
 pub use self::mqtt::{MqttRights, filter_of_key, topic_of_key};

@@ -15,6 +15,7 @@ use super::queue::{
     StreamRetention,
 };
 use super::vhost::Vhost;
+use crate::access::DEFAULT_EXCHANGE;
 
 const DELIVERY_LIMIT: &str = "x-delivery-limit";
 /// The delivery limit of a quorum queue that has a dead-letter exchange and no limit of its own.
@@ -189,7 +190,8 @@ impl QueueSettings {
             return Self { retention: sources.retention(), ..common };
         }
         let text = |key| sources.values(key).find_map(Value::as_str).map(Str::from);
-        let dead_letter_exchange = text(arguments::DEAD_LETTER_EXCHANGE);
+        let dead_letter_exchange = text(arguments::DEAD_LETTER_EXCHANGE)
+            .map(|name| if name == DEFAULT_EXCHANGE { Str::default() } else { name });
         let mut overflows =
             sources.values("x-overflow").filter_map(|value| Overflow::from_name(value.as_str()?));
         let (overflow, priority_max, delivery_limit) = if kind == QueueType::Quorum {

@@ -89,8 +89,9 @@ async fn report_node(
         for report in reports {
             add_all(&mut merged, &report).await;
         }
-        let sum =
-            disks.entry(disk).or_insert(DiskSample { records_bytes: 0, growth_limit_bytes: 0, ..sample });
+        let empty = DiskSample { records_bytes: 0, commit_log_bytes: 0, growth_limit_bytes: 0, ..sample };
+        let sum = disks.entry(disk).or_insert(empty);
+        sum.commit_log_bytes += sample.commit_log_bytes;
         sum.records_bytes += sample.records_bytes;
         sum.growth_limit_bytes = sum.growth_limit_bytes.saturating_add(sample.growth_limit_bytes);
     }
@@ -116,10 +117,12 @@ fn read_shard(context: &Context) -> (Vec<Arc<ReportMessage>>, usize, DiskSample)
     reports.push(Arc::new(context.paused_forwards.findings(&context.shard).finish()));
     let (scan, reserve_bytes) =
         (context.monitor.partition_scan(), context.shard.dynamic_settings().store.free_bytes_min);
+    let stats = context.shard.store.stats();
     let sample = DiskSample {
         at_ms: reactor::wall_clock_ms(),
-        usable_bytes: context.shard.store.stats().disk_free_bytes.saturating_sub(reserve_bytes),
+        usable_bytes: stats.disk_free_bytes.saturating_sub(reserve_bytes),
         records_bytes: scan.records_bytes,
+        commit_log_bytes: if context.config.store.commit_log_dir.is_none() { stats.ring_bytes } else { 0 },
         growth_limit_bytes: scan.growth_limit_bytes,
     };
     (reports, context.config.disk_of(context.shard.index), sample)
@@ -156,10 +159,10 @@ async fn add_trends(tracker: &RefCell<Tracker>, merged: ReportMessage, after_ms:
     let (mut listed, mut explained) = (Report::default(), BTreeSet::new());
     listed.add_omitted(omitted);
     for finding in findings {
-        if finding.symptom != Symptom::DeadLetters {
+        if !matches!(finding.symptom, Symptom::DeadLetters | Symptom::DeadEnd) {
             explained.insert(finding.subject.clone());
         } else if now_ms - finding.since_ms < after_ms {
-            // An application may still consume them.
+            // An application may still consume the dead letters, or declare the rest of their route.
             continue;
         }
         listed.add_finding(finding);

@@ -30,6 +30,14 @@ fn shard_requests_keep_their_format() {
         client_key: 1,
     };
     let marker = Marker { producer: PRODUCER, is_commit: true, coordinator_epoch: 1, stamp: Stamp(2) };
+    let forward = ForwardRequest {
+        target: PARTITION,
+        batch: bytes(),
+        version: 7,
+        waits_for_followers: true,
+        client_key: 1,
+        transaction: Some(transaction.clone()),
+    };
     let requests = [
         ShardRequest::Verify(Box::new(VerifyRequest { transaction, partitions: vec![("t".to_owned(), 2)] })),
         ShardRequest::WriteMarker(Box::new(MarkerRequest {
@@ -49,6 +57,8 @@ fn shard_requests_keep_their_format() {
         ShardRequest::Service(ServiceId::Mqtt, bytes()),
         ShardRequest::Backlogs(BacklogRequest),
         ShardRequest::FanOut(Box::new(FanOutRequest { timeout_ms: 1, calls: vec![(vec![2, 3], bytes())] })),
+        ShardRequest::Forward(Box::new(forward)),
+        ShardRequest::Hold(HoldRequest),
     ];
     assert_variants!("shard_request", requests);
     let services: [_; ServiceId::COUNT] =
@@ -88,8 +98,12 @@ fn shard_responses_keep_their_format() {
         ShardResponse::Service(bytes()),
         ShardResponse::Backlogs(Box::new(backlogs.finish())),
         ShardResponse::FanOut(vec![bytes(), Bytes::new()]),
+        ShardResponse::Forwarded(Box::new(ForwardResponse::Misdirected)),
+        ShardResponse::Held(()),
     ];
     assert_variants!("shard_response", responses);
+    let appended = ForwardResponse::Appended { base_offset: 1, append_time_ms: 2, log_start_offset: 3 };
+    assert_variants!("forward_response", [ForwardResponse::Misdirected, ForwardResponse::Failed(1), appended]);
 }
 
 #[test]
@@ -180,6 +194,6 @@ fn reports_keep_their_format() {
     };
     assert_variants!("subject_kind", [Group, ShareGroup, Queue, MqttSession, MqttRule, Topic, Forward, Disk]);
     let symptoms =
-        [DiskFilling, ForwardPaused, Stuck, Rebalancing, NearlyFull, NoConsumers, FallingBehind, DeadLetters];
+        [DiskFilling, ForwardPaused, Stuck, Rebalancing, NearlyFull, NoConsumers, FallingBehind, DeadLetters, Symptom::DeadEnd];
     assert_variants!("symptom", symptoms);
 }

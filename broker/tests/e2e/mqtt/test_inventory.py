@@ -50,7 +50,7 @@ class InventoryTest(MqttTest):
 @corelane_only
 class Inventory(InventoryTest):
     def test_lists_and_the_search_cover_all_protocols(self):
-        self.cli("queue", "create", self.group, "--topic", self.topic)
+        self.cli("queue", "create", self.group, "--topic", self.topic, "--dead-letter-topic=")
         self.amqp.basic_publish("in", "order.paid", "x")
         self.client(f"{self.vhost}-device")
         rows = [row for row in self.broker.json("queue", "list") if row["topic"] == self.topic]

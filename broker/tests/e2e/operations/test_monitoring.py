@@ -93,7 +93,7 @@ class Monitoring(BrokerTestCase):
             "idle": "",
             "failing": "--dead-letter-topic dlq.failing",
             "stuck": "--config errors.deadletterqueue.topic.name=dlq.missing",
-            "careless": "",
+            "careless": "--dead-letter-topic=",
             "trimmed": "",
             "slow": "--lock-duration 1s --delivery-limit 1000",
             "keyed": "--ordering key --backoff 1h",

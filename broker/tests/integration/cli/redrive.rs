@@ -134,7 +134,7 @@ fn records_given_up_without_a_dead_letter_topic_are_revived() {
     let broker = Broker::spawn(&[]);
     broker.text("topic create orders");
     broker.produce("orders", "a:0\nb:1\n");
-    reject_all(&broker, "--delivery-limit 3", 2);
+    reject_all(&broker, "--delivery-limit 3 --dead-letter-topic=", 2);
     assert!(broker.text("queue describe billing").contains("corelane redrive --group billing --dead"));
     broker.await_log("discarded messages");
     let listed = broker.text("queue dead-letters billing");

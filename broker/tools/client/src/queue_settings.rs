@@ -18,7 +18,7 @@ pub fn target(group: &str) -> ConfigTarget {
 /// Returns those settings of a group that apply to share groups.
 pub fn fetch(cluster: &mut Cluster, group: &str) -> Result<Vec<Setting>, CliError> {
     let mut settings = configs::describe(cluster, &target(group))?;
-    settings.retain(|setting| setting.name.starts_with("share.") || setting.name.starts_with("errors."));
+    settings.retain(|setting| broker_config::share_config::is_share_setting(&setting.name));
     Ok(settings)
 }
 

@@ -1,5 +1,6 @@
 //! The view of cluster metadata that consumer groups need.
 
+use broker_config::share_config::is_share_setting;
 use broker_metadata::image::MetadataImage;
 use wire::kafka::{Str, Uuid};
 
@@ -17,6 +18,10 @@ pub trait Catalog {
     fn topic_name(&self, id: &Uuid) -> Option<&Str>;
     /// Returns the value of a per-group configuration override, if one is set.
     fn group_config(&self, group: &str, name: &str) -> Option<i32>;
+    /// Returns whether a group overrides any setting of share groups.
+    fn has_share_settings(&self, _group: &str) -> bool {
+        false
+    }
 }
 
 impl Catalog for MetadataImage {
@@ -38,6 +43,10 @@ impl Catalog for MetadataImage {
 
     fn group_config(&self, group: &str, name: &str) -> Option<i32> {
         self.group_overrides(group)?.get(name)?.trim().parse().ok()
+    }
+
+    fn has_share_settings(&self, group: &str) -> bool {
+        self.group_overrides(group).is_some_and(|overrides| overrides.keys().any(|name| is_share_setting(name)))
     }
 }
 

@@ -13,6 +13,7 @@ use reactor::Priority;
 use reactor::metrics::Gauge;
 use tracing::info;
 
+use super::dead_ends::DeadEnds;
 use crate::limits::{FORWARD_CHECK_PAUSE, FORWARD_CHECK_PAUSE_FACTOR};
 use crate::{Messaging, Topology};
 
@@ -86,6 +87,7 @@ async fn state_of(topology: &Topology, id: &ForwardId) -> ForwardState {
 async fn report(messaging: Rc<Messaging>) {
     // The time since which each forward has been paused.
     let mut paused = BTreeMap::new();
+    let mut dead_ends = DeadEnds::default();
     loop {
         let (topology, started) = (messaging.topology(), reactor::now());
         let (before, mut unowned, mut findings) = (std::mem::take(&mut paused), 0, Report::default());
@@ -104,6 +106,7 @@ async fn report(messaging: Rc<Messaging>) {
             }
         })
         .await;
+        dead_ends.find(&topology, &mut findings).await;
         messaging.context.monitor.attention.publish("forwards", findings);
         messaging.forwards.paused.set(paused.len());
         messaging.forwards.unowned.change(messaging.forwards.unowned.get(), unowned);

@@ -153,6 +153,7 @@ fn summarize(symptom: Symptom, count: u64) -> String {
         Symptom::NoConsumers => format!("no consumer for {}", counted("message")),
         Symptom::FallingBehind => format!("consumers are falling behind, now by {}", counted("message")),
         Symptom::DeadLetters => counted("new dead letter"),
+        Symptom::DeadEnd => "its dead-letter route leads nowhere".to_owned(),
     }
 }
 

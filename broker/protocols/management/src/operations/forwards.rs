@@ -1,4 +1,4 @@
-//! The operations `forwards/list`, `forwards/status` and `forwards/transfer`.
+//! The operations `forwards/*`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -9,11 +9,12 @@ use broker_messaging::topology::forwards::{self, Forward};
 use broker_metadata::access::ForwardId;
 use broker_metadata::access::forwards::{End, ForwardState};
 use broker_metadata::image::MetadataImage;
+use broker_metadata::topic_name;
 use broker_metadata::view::Access;
-use broker_operations::forwards::{Counts, Forward as Row, List, Status, Transfer, Transferred};
+use broker_operations::forwards::{Counts, DeadLetterTopic, Forward as Row, List, Status, Transfer, Transferred};
 use broker_operations::{Page, Reference};
 use broker_server::monitor::MONITOR_SHARD;
-use broker_server::operations::{Gathered, Reply, invalid};
+use broker_server::operations::{Caller, Gathered, Reply, invalid};
 
 use super::access::require_known;
 use super::{Call, item_limit, not_found, serve};
@@ -29,7 +30,14 @@ pub(super) fn register(messaging: &Rc<Messaging>) {
     serve(messaging, None, list);
     serve(messaging, Some(Access::Describe), status);
     serve(messaging, None, transfer);
+    messaging.context.operations.serve(None, |caller, request| std::future::ready(dead_letter_topic(&caller, &request)));
     pauses::register(&messaging.context);
+}
+
+fn dead_letter_topic(caller: &Caller, DeadLetterTopic { group }: &DeadLetterTopic) -> Reply<String> {
+    let (image, prefix) = (caller.context.shard.image(), &caller.context.config.queue.dead_letter_prefix);
+    image.view_for(&caller.session).authorize_group(group, Access::AlterConfigs)?;
+    Ok(topic_name::dead_letter_topic(group, image.namespaces().owner(group), prefix))
 }
 
 /// Returns a stored forward as an item of `forwards/list`.

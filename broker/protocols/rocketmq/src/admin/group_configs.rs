@@ -8,6 +8,7 @@ use broker_config::resource::ResourceType;
 use broker_config::topic_config::Overrides;
 use broker_controller::command::{Command, CommandContext, Decision, DecisionResult};
 use broker_controller::commands::alter_configs::{AlterConfigs, ConfigChange};
+use broker_controller::commands::delete_share_settings::DeleteShareSettings;
 use broker_metadata::image::Topic;
 use broker_metadata::view::{Access, Operation, Resource};
 use serde_json::{Value, json};
@@ -112,6 +113,9 @@ pub(super) async fn delete(calls: &Calls, request: &Request) -> Outcome<Response
         calls.coordinator(&group, client.key(), DeleteGroup(group.clone()), calls::deadline()).await?;
         let (image, session) = (client.context().shard.image(), client.session());
         image.view_for(&session).audit_deletion("deleted", Resource::Group, &group);
+        if let Some(command) = DeleteShareSettings::if_needed(&image, &group) {
+            topics::propose(client, command).await?;
+        }
     }
     let edit = |configs: &mut Overrides| configs.retain(|name, _| !name.starts_with(settings::PREFIX));
     topics::propose(client, EditGroup { group, edit }).await?;

@@ -94,8 +94,9 @@ class Discards(BrokerTest):
 
     def test_only_a_chosen_delivery_limit_lets_retention_delete_a_record(self):
         topic, careful, careless = self.create_topic("retention.consumed=true"), self.unique(), self.unique()
-        self.broker.cli("queue", "create", careful, "--topic", topic)
-        self.broker.cli("queue", "create", careless, "--topic", topic, "--delivery-limit", "5")
+        plain = "--backoff", "none", "--dead-letter-topic", ""
+        self.broker.cli("queue", "create", careful, "--topic", topic, *plain)
+        self.broker.cli("queue", "create", careless, "--topic", topic, "--delivery-limit", "5", *plain)
         self.broker.cli("produce", topic, stdin="poison")
         for group in (careful, careless) * 5:
             self.broker.cli("consume", topic, "--share-group", group, "--ack", "release", "--count", "1")

@@ -161,7 +161,7 @@ pub struct AmqpQueueOptions {
     /// Behaviour when the queue is full [default: drop-head]
     #[arg(long, value_name = "ACTION", value_parser = ["drop-head", "reject-publish", "reject-publish-dlx"])]
     pub overflow: Option<String>,
-    /// Exchange that receives rejected, expired and dropped messages; '' is the default exchange
+    /// Exchange that receives rejected, expired and dropped messages; '' or amq.default is the default exchange
     #[arg(long, value_name = "EXCHANGE")]
     pub dead_letter_exchange: Option<String>,
     /// Routing key of dead letters [default: that of each message]
@@ -192,7 +192,7 @@ pub struct AmqpQueueOptions {
 }
 
 /// The options of `corelane queue create` for a share group.
-#[derive(Debug, Default, PartialEq, Args)]
+#[derive(Debug, Clone, Default, PartialEq, Args)]
 #[command(next_help_heading = "Share groups")]
 pub struct ShareGroupOptions {
     /// Topic whose records the group processes (repeatable); required for a new group
@@ -203,7 +203,7 @@ pub struct ShareGroupOptions {
     #[arg(long, short = 'o', value_name = "POSITION", allow_hyphen_values = true, requires = "topics")]
     pub from: Option<String>,
     /// Delays before the second, third and later deliveries, such as 1s,10s,5m, of which the last repeats;
-    /// rocketmq for 16 retries from 10s to 2h; or none [default: none]
+    /// rocketmq for 16 retries from 10s to 2h; or none [default: 1s,10s,1m,5m]
     #[arg(long, value_name = "DELAY,...")]
     pub backoff: Option<String>,
     /// With key, deliver a record only after the previous record with its key is accepted or dead
@@ -221,7 +221,8 @@ pub struct ShareGroupOptions {
     #[arg(long, value_name = "DURATION")]
     pub lock_duration: Option<String>,
     /// Copy dead records to this topic, which is created with unlimited retention if it does not exist; by
-    /// default, its name must start with "dlq."; an empty name turns dead letters off
+    /// default, its name must start with "dlq."; with an empty name, a failing record is retried until it
+    /// reaches a --delivery-limit, if there is one [default: dlq.GROUP]
     #[arg(long, value_name = "NAME")]
     pub dead_letter_topic: Option<String>,
     /// Any other group setting (repeatable)

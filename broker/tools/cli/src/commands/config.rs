@@ -23,7 +23,7 @@ use super::topic::{SOURCE_TOPIC, source_of_view};
 use crate::args::settings::ConfigCommand;
 
 const SOURCE_DEFAULT: i8 = 5;
-const SOURCE_GROUP: i8 = 8;
+pub(super) const SOURCE_GROUP: i8 = 8;
 const SET: i8 = 0;
 const DELETE: i8 = 1;
 
@@ -112,6 +112,11 @@ pub(crate) fn row(setting: &Setting) -> Value {
 
 /// Sets and unsets settings in one atomic request.
 pub(crate) fn alter(target: &ConfigTarget, pairs: &[String], unset: &[String]) -> Result<(), CliError> {
+    output::print_message(&alter_quietly(target, pairs, unset)?)
+}
+
+/// Like [`alter`], but returns the confirmation instead of printing it.
+pub(crate) fn alter_quietly(target: &ConfigTarget, pairs: &[String], unset: &[String]) -> Result<String, CliError> {
     let set = pairs.iter().map(|text| {
         parse_key_value(text).map(|(key, value)| AlterableConfig {
             name: key.into(),
@@ -143,7 +148,7 @@ pub(crate) fn alter(target: &ConfigTarget, pairs: &[String], unset: &[String]) -
     )
     .map_err(|error| explain_unknown_topic(target, error))?;
     check_filters(&mut cluster, target, pairs);
-    output::print_message(&format!("updated {keys} for {label}"))
+    Ok(format!("updated {keys} for {label}"))
 }
 
 /// Rejects unknown names in `keys`, because Kafka's API deletes them without an error.

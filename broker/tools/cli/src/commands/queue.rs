@@ -125,7 +125,7 @@ fn delete(queue: &QueueName, if_empty: bool, if_unused: bool, yes: bool) -> Resu
     if if_empty && group.partitions().any(|(_, partition)| partition.lag != 0 || partition.error_code != 0) {
         return Err(CliError::Failed(format!("cannot delete group {name}: its queue is not empty")));
     }
-    output::confirm(yes, &format!("Delete group {name} and its delivery state?"))?;
+    output::confirm(yes, &format!("Delete group {name} with its delivery state and settings?"))?;
     group::delete(cluster, name)
 }
 

@@ -18,6 +18,8 @@ use std::pin::pin;
 use std::rc::Rc;
 
 use broker_config::ids::ShardId;
+use broker_controller::command::Mode;
+use broker_controller::commands::delete_share_settings::DeleteShareSettings;
 use broker_coordinator::group::consumer;
 use broker_coordinator::runtime::{GroupRuntime, Token};
 use broker_coordinator::{
@@ -521,30 +523,37 @@ pub async fn delete(
     let request = &*request;
     let delete = |group: Str| async move {
         if let Err(code) = request.authorize_group(context, &group, Access::Delete) {
-            return vec![DeletableGroupResult { group_id: group, error_code: code.code() }];
+            return DeletableGroupResult { group_id: group, error_code: code.code() };
         }
         let (caller, id) = (caller(context, request), group.clone());
         let delete = move |runtime: Rc<GroupRuntime>| async move { runtime.delete_group(&caller, id).await };
         // Clients retry on this error.
         let busy = Err(ErrorCode::CoordinatorLoadInProgress);
-        match if parked.is_expired() { busy } else { with_runtime(context, &group, delete).await } {
-            Ok(Reply::DeleteGroups(results)) => {
-                if results.iter().all(|result| result.error_code == 0) {
-                    context.shard.with_view(&request.session, |view| {
-                        view.audit_deletion("deleted", Resource::Group, &group);
-                    });
-                }
-                results
-            }
+        let reply = if parked.is_expired() { busy } else { with_runtime(context, &group, delete).await };
+        let mut error_code = match reply {
+            Ok(Reply::DeleteGroups(results)) => results.first().map_or(0, |result| result.error_code),
             // The offsets topic does not exist yet, so neither does the group.
             Err(ErrorCode::CoordinatorNotAvailable) if no_offsets_topic(context) => {
-                vec![DeletableGroupResult { group_id: group, error_code: ErrorCode::GroupIdNotFound.code() }]
+                ErrorCode::GroupIdNotFound.code()
             }
-            other => vec![DeletableGroupResult { group_id: group, error_code: error_code_of(other) }],
+            other => error_code_of(other),
+        };
+        // The settings go last, so that a group never runs without them. A retry then finds only the settings.
+        if (error_code == 0 || error_code == ErrorCode::GroupIdNotFound.code())
+            && let Some(command) = context.shard.with_image(|image| DeleteShareSettings::if_needed(image, &group))
+        {
+            let outcomes = Box::pin(request.control(context).propose(vec![command], Mode::Apply)).await;
+            let is_done = outcomes.is_ok_and(|outcomes| outcomes.iter().all(Result::is_ok));
+            error_code = if is_done { 0 } else { ErrorCode::CoordinatorNotAvailable.code() };
         }
+        if error_code == 0 {
+            context.shard.with_view(&request.session, |view| {
+                view.audit_deletion("deleted", Resource::Group, &group);
+            });
+        }
+        DeletableGroupResult { group_id: group, error_code }
     };
-    let deleted = fan_out::map(context, request, groups, delete).await;
-    let results = yielding::collect(deleted.into_iter().flatten()).await;
+    let results = fan_out::map(context, request, groups, delete).await;
     respond_yielding(request, DeleteGroupsResponse { results, ..Default::default() }).await
 }
 

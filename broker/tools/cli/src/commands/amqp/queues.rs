@@ -10,7 +10,7 @@ use broker_operations::Reference;
 use broker_operations::inventory::{ListDeadLetterQueues, ListQueues};
 use serde_json::{Value, json};
 
-use super::api::{Api, parse};
+use super::api::{Api, DEFAULT_EXCHANGE, parse};
 use super::kinds::{EXCHANGE, QUEUE};
 use super::{Result, entities, messages, remove, show};
 use crate::args::amqp::entities::{ArgumentArgs, DeclareArgs};
@@ -198,6 +198,8 @@ fn warn_of_misspellings(api: &mut Api<'_>, options: &AmqpQueueOptions) {
 
 fn queue_arguments(args: &AmqpQueueOptions, delivery_limit: Option<u32>) -> Value {
     let is_jms = args.kind.as_deref() == Some("jms");
+    // An application that declares the queue too calls the default exchange by its empty name.
+    let exchange = args.dead_letter_exchange.as_deref().map(|name| if name == DEFAULT_EXCHANGE { "" } else { name });
     json!({
         "x-queue-type": if is_jms { Some("classic") } else { args.kind.as_deref() },
         "x-corelane-jms": is_jms.then_some(true),
@@ -206,7 +208,7 @@ fn queue_arguments(args: &AmqpQueueOptions, delivery_limit: Option<u32>) -> Valu
         "x-max-length": args.max_length,
         "x-max-length-bytes": args.max_length_bytes,
         "x-overflow": args.overflow,
-        "x-dead-letter-exchange": args.dead_letter_exchange,
+        "x-dead-letter-exchange": exchange,
         "x-dead-letter-routing-key": args.dead_letter_routing_key,
         "x-delivery-limit": delivery_limit,
         "x-max-priority": args.max_priority.or(is_jms.then_some(JMS_PRIORITY_MAX)),

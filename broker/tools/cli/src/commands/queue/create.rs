@@ -14,9 +14,12 @@ use broker_client::position::{Position, Target};
 use broker_client::queue_settings::{self, DEAD_LETTER_TOPIC};
 use broker_client::router::Router;
 use broker_client::share_group::{self, ShareGroup};
-use broker_client::{configs, record_filter, units};
+use broker_client::{configs, operation, record_filter, units};
 use broker_command_line::CommandLine;
-use wire::kafka::Str;
+use broker_config::share_config::{BACKLOG_LIMIT, BACKOFF};
+use broker_metadata::topic_name;
+use broker_operations::forwards::DeadLetterTopic;
+use wire::kafka::{ErrorCode, Str};
 
 use super::resolve::{Queue, api, find, selected_vhost};
 use crate::args::CreateTopicArgs;
@@ -25,6 +28,8 @@ use crate::commands::{amqp, config, topic};
 
 /// The topic setting that allows share groups to write dead letters to a topic.
 const ACCEPTS_DEAD_LETTERS: &str = "errors.deadletterqueue.group.enable";
+/// With the broker's limit of five deliveries, a record outlasts an outage of about six minutes.
+const DEFAULT_BACKOFF: &str = "1s,10s,1m,5m";
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) fn run(args: &CreateQueueArgs) -> Result<(), CliError> {
@@ -73,9 +78,6 @@ fn create_share_group(
     delivery_limit: Option<u32>,
 ) -> Result<(), CliError> {
     let from = Position::parse(args.from.as_deref().unwrap_or("beginning"))?;
-    if let Some(name) = args.dead_letter_topic.as_ref().filter(|name| args.topics.contains(name)) {
-        return Err(CliError::Usage(format!("{name} cannot be its own dead-letter topic")));
-    }
     args.filter
         .as_deref()
         .filter(|text| !text.is_empty())
@@ -101,9 +103,25 @@ fn create_share_group(
         }
         starts.push((name, is_new.then_some(offsets)));
     }
+    let (requested, args) = (args, &with_defaults(&mut router.cluster, id, args)?);
+    let explain_default = |_: &CliError| {
+        if let (None, Some(name)) = (&requested.dead_letter_topic, &args.dead_letter_topic) {
+            output::note(&output::sanitize(&format!(
+                "the group's dead-letter topic would be {name}; choose another with --dead-letter-topic NAME, or none \
+                 with --dead-letter-topic ''"
+            )));
+        }
+    };
     let missing_topic = match args.dead_letter_topic.as_deref() {
         None | Some("") => None,
-        Some(name) => (!has_dead_letter_topic(&mut router, name)?).then_some(name),
+        Some(name) if args.topics.iter().any(|topic| topic == name) => {
+            let error = CliError::Usage(format!("{name} cannot be its own dead-letter topic"));
+            explain_default(&error);
+            return Err(error);
+        }
+        Some(name) => {
+            (!has_dead_letter_topic(&mut router, name).inspect_err(explain_default)?).then_some(name)
+        }
     };
 
     let pairs = group_settings(args, delivery_limit, existing.is_none(), from)?;
@@ -113,21 +131,32 @@ fn create_share_group(
         )));
     }
     if !pairs.is_empty() {
-        config::alter(&queue_settings::target(id), &pairs, &[])?;
+        config::alter(&queue_settings::target(id), &pairs, &[]).inspect_err(|error| {
+            if matches!(error, CliError::Rejected { code, .. } if *code == ErrorCode::TopicAuthorizationFailed.code()) {
+                explain_default(error);
+            }
+        })?;
+    }
+    if !starts.is_empty() {
+        lift_backlog_limit(&mut router.cluster, id)?;
     }
     if let Some(name) = missing_topic {
         let options = CreateTopicArgs {
             names: Vec::new(),
             partitions: -1,
             replicas: -1,
-            // A dead letter may be the only copy of its record.
-            configs: vec![format!("{ACCEPTS_DEAD_LETTERS}=true"), "retention.ms=-1".to_owned()],
+            // A dead letter may be the only copy of its record, and is larger than the record.
+            configs: vec![
+                format!("{ACCEPTS_DEAD_LETTERS}=true"),
+                "retention.ms=-1".to_owned(),
+                format!("max.message.bytes={}", i32::MAX),
+            ],
             view_of: None,
             filter: None,
             if_not_exists: true,
             dry_run: false,
         };
-        topic::create(&mut router.cluster, name, &options)?;
+        topic::create(&mut router.cluster, name, &options).inspect_err(explain_default)?;
     }
     for (name, offsets) in starts {
         let Some(offsets) = offsets else {
@@ -142,6 +171,64 @@ fn create_share_group(
         output::print_message(&format!("created a queue for group {id} on {name} with {partitions}"))?;
     }
     Ok(())
+}
+
+/// Adds a backoff and a dead-letter topic to options that name a topic, unless they or the group already decide on these.
+/// Kafka gets no defaults, because it has no backoff.
+fn with_defaults(
+    cluster: &mut Cluster,
+    id: &str,
+    args: &ShareGroupOptions,
+) -> Result<ShareGroupOptions, CliError> {
+    let mut args = args.clone();
+    if args.topics.is_empty() || !operation::is_supported(cluster.bootstrap())? {
+        return Ok(args);
+    }
+    let mut stored = queue_settings::fetch(cluster, id)?;
+    stored.retain(|setting| setting.config_source == config::SOURCE_GROUP);
+    let is_stored = |name: &str| stored.iter().any(|setting| setting.name == name);
+    let is_given = |name: &str| {
+        args.configs.iter().any(|pair| config::parse_key_value(pair).is_ok_and(|(key, _)| key == name))
+    };
+    let (has_backoff, has_topic) = (is_given(BACKOFF) || is_stored(BACKOFF), is_given(DEAD_LETTER_TOPIC));
+    if args.backoff.is_none() && !has_backoff {
+        args.backoff = Some(DEFAULT_BACKOFF.to_owned());
+    }
+    if args.dead_letter_topic.is_some() || has_topic {
+        return Ok(args);
+    }
+    let request = DeadLetterTopic { group: id.to_owned() };
+    let name = match operation::call_on(cluster.bootstrap(), &request, "name the dead-letter topic") {
+        // 0.1.0 lacks the operation. Any other cause also fails the change of the settings.
+        Err(CliError::Rejected { .. }) => topic_name::dead_letter_topic(id, "", ""),
+        other => other?,
+    };
+    // An earlier run may have stored the default, and failed to create its topic.
+    let is_unfinished = queue_settings::dead_letter_topic(&stored) == Some(name.as_str())
+        && cluster.require_topics(&[name.as_str()]).is_err();
+    if is_unfinished || !is_stored(DEAD_LETTER_TOPIC) {
+        args.dead_letter_topic = Some(name);
+    }
+    Ok(args)
+}
+
+/// Makes the group keep a backlog of any size, unless its settings already decide on that, or the broker has no such limit.
+fn lift_backlog_limit(cluster: &mut Cluster, id: &str) -> Result<(), CliError> {
+    if !operation::is_supported(cluster.bootstrap())? {
+        return Ok(());
+    }
+    let settings = queue_settings::fetch(cluster, id)?;
+    if !settings.iter().any(|it| it.name == BACKLOG_LIMIT && it.config_source != config::SOURCE_GROUP) {
+        return Ok(());
+    }
+    match config::alter_quietly(&queue_settings::target(id), &[format!("{BACKLOG_LIMIT}=false")], &[]) {
+        // During a rolling upgrade, the controller may not know the setting yet.
+        Err(error @ CliError::Rejected { .. }) => {
+            output::note(&output::sanitize(&format!("the group's backlog keeps its limit: {error}")));
+            Ok(())
+        }
+        result => result.map(drop),
+    }
 }
 
 /// Returns whether the dead-letter topic exists. Fails if it exists but does not accept dead letters.
