@@ -299,6 +299,8 @@ pub enum InjectedBug {
     RetentionBeforeCommit,
     /// `retention.consumed` deletes records that wait for their dead letter.
     TrimBeforeDone,
+    /// A new owner forgets that its predecessor has decided to delete consumed records.
+    DeletionNotInherited,
     /// `retention.consumed` follows the fastest group instead of the slowest.
     RetentionFollowsFastestGroup,
     /// A queue delivers aborted records under `read_committed`.
@@ -447,6 +449,8 @@ pub enum InjectedBug {
     MoveOmitsDueTimers,
     /// A queue moves to another shard while its dead letters are in flight.
     MoveInterruptsForwarding,
+    /// The target of a move loads the queues from their committed state, which has no locks.
+    MoveReloadsQueues,
     /// A partition is handed over to another shard without waiting for the batches that are on their way to it.
     MoveSkipsBarrier,
     /// The other shards keep sending batches to a partition that is being handed over.

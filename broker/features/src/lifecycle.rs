@@ -3,7 +3,7 @@
 //! Each function destructures [`Features`] without `..`, so a new feature does not compile until every step has
 //! considered it. A move between shards calls these functions in order:
 //!
-//! 1. [`prepare_move`] and [`memory_of`] on the source, and [`check_room`] on the target, while clients are served.
+//! 1. [`prepare_move`] on the source, while clients are served.
 //! 2. [`drain`], once the move is in the source's image.
 //! 3. [`release`], once the replica rejects appends.
 //! 4. [`adopt`] and then [`start_for_topic`], on the shard that ends up with the replica.
@@ -11,13 +11,12 @@
 //! | feature | in a move |
 //! |---|---|
 //! | timers, key index, deduplication | their tasks end, and their state is passed on |
-//! | queues | their state is committed, and the target loads it as a new leader would |
+//! | queues | their state is committed, and passed on with its locks |
 //! | tiering | it starts again on the target |
 
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_ledger::Budget;
 use broker_metadata::image::{MetadataImage, Topic};
 use broker_metrics::queues::QueueSeries;
 use broker_metrics::timers::TimersByTopic;
@@ -26,6 +25,7 @@ use broker_shard::partition::{Partition, Role};
 use futures_util::future::join4;
 use reactor::Priority;
 
+use crate::queue::handover::ReleasedQueues;
 use crate::queue::{self, PausedQueues, share_coordinator};
 use crate::record_features::dedup::{self, ReleasedWindow};
 use crate::record_features::key_index::{self, ReleasedIndex};
@@ -43,6 +43,7 @@ pub struct Memory {
 
 /// The state of a replica's features between two shards.
 pub struct Released {
+    queues: Option<ReleasedQueues>,
     timers: Option<ReleasedTimers>,
     key_index: Option<ReleasedIndex>,
     message_ids: Option<ReleasedWindow>,
@@ -75,6 +76,7 @@ pub fn start(features: &Rc<Features>) {
     reactor::spawn(Priority::Latency, "queue-loads", loading).detach();
     reactor::spawn(Priority::Latency, "queue-jobs", queue::lifecycle::run_jobs(Rc::clone(context))).detach();
     queue::metrics::spawn(features);
+    queue::retention::register(context);
     if context.config.admin_address.is_some() {
         timers::metrics::spawn(features);
     }
@@ -135,22 +137,6 @@ pub fn memory_of(features: &Features, id: PartitionId) -> Memory {
     Memory { message_id_bytes: deduplication.bytes_of(id), queue_bytes: queues.bytes_of(id) }
 }
 
-/// Checks that this shard has the memory for an arriving replica.
-///
-/// # Errors
-/// Names the budget that is too small.
-pub fn check_room(features: &Features, needs: Memory) -> Result<(), &'static str> {
-    let Features { context, queues, timers: _, deduplication: _, key_indexes: _, tiering: _ } = features;
-    let Memory { message_id_bytes, queue_bytes } = needs;
-    if message_id_bytes > context.shard.ledger.pool(Budget::MessageIds).free() {
-        return Err("the target has no memory for its deduplication window");
-    }
-    if queue_bytes > queue::unreserved_bytes(context).saturating_sub(queues.used_bytes()) {
-        return Err("the target has no memory for its queues");
-    }
-    Ok(())
-}
-
 /// Commits the state that a leaving replica keeps in other partitions. This waits for as long as the share coordinator
 /// is unavailable, and is cancel-safe.
 pub async fn drain(features: &Features, id: PartitionId) {
@@ -162,22 +148,25 @@ pub async fn drain(features: &Features, id: PartitionId) {
 pub async fn release(features: &Features, partition: &Rc<Partition>) -> Released {
     let Features { context: _, queues, timers: _, deduplication: _, key_indexes: _, tiering: _ } = features;
     tiering::release(features, partition.id);
-    let ((), timers, key_index, message_ids) = join4(
+    let (queues, timers, key_index, message_ids) = join4(
         queues.release(partition.id),
         timers::release(features, partition),
         key_index::release(features, partition),
         dedup::release(features, partition.id),
     )
     .await;
-    Released { timers, key_index, message_ids }
+    Released { queues, timers, key_index, message_ids }
 }
 
 /// Continues the features of a replica that is now in this shard, with the leadership in which it was released.
 pub fn adopt(features: &Rc<Features>, partition: &Rc<Partition>, released: Released) {
-    // Queues are loaded when they are first used, and `start_for_topic` resumes tiering.
+    // `start_for_topic` resumes tiering.
     let Features { context: _, queues: _, timers: _, deduplication: _, key_indexes: _, tiering: _ } =
         &**features;
-    let Released { timers, key_index, message_ids } = released;
+    let Released { queues, timers, key_index, message_ids } = released;
+    if let Some(released) = queues {
+        queue::handover::adopt(features, partition, released);
+    }
     if let Some(released) = timers {
         timers::adopt(features, partition, released);
     }

@@ -23,8 +23,11 @@ pub const QUEUE_DELIVERY_BYTES_MAX: usize = 4 << 20;
 pub const QUEUE_ERROR_DELAY: Duration = Duration::from_millis(100);
 /// How long a planned leader change waits for share consumers to acknowledge the records that they hold.
 pub const QUEUE_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a partition that leaves a shard waits for the commit of its queues' last acknowledgements.
+/// How long a planned leader change waits for the commit of its queues' last acknowledgements.
 pub const QUEUE_RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Like [`QUEUE_RELEASE_TIMEOUT`], for a move between shards. The share coordinator has just responded then, and an
+/// acknowledgement that takes longer fails.
+pub const QUEUE_MOVE_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a fetch asks about a queue that its owner does not have, before it turns to other partitions.
 pub const QUEUE_LOOKUP_TIMEOUT: Duration = Duration::from_millis(100);
 /// The size of the updates to a partition's queues since their last snapshot below which no snapshot is taken.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use broker_metadata::messaging::queue::RedeliveryDelay;
+pub use broker_server::backlog::NEAR_LIMIT_PERCENT;
 
 // Authentication and permissions.
 
@@ -48,20 +49,12 @@ pub(crate) const DELAY_MS_MAX: i64 = u32::MAX as i64;
 
 // Backlogs of subscribers.
 
-/// The size below which an MQTT session or a durable subscription misses no message, however little space is free.
-pub(crate) const BACKLOG_BYTES_MIN: u64 = 16 << 20;
 /// The size of the expired messages that a default dead-letter queue keeps, and of the ones that wait for it.
 pub(crate) const EXPIRED_BYTES_MAX: u64 = 64 << 20;
 /// On a small or nearly full disk or quota, expired messages take only this fraction of the bound of a backlog.
 pub(crate) const EXPIRED_BACKLOG_DIVISOR: u64 = 8;
-/// That size is at most 1/N of the disk or the storage quota.
-pub(crate) const BACKLOG_MIN_DIVISOR: u64 = 16;
-/// It is N times smaller for a stalled MQTT session, while the sessions together take half of their quota.
-pub(crate) const CROWDED_BACKLOG_DIVISOR: u64 = 64;
 /// How long a measurement of the free disk space is reused.
 pub const FREE_SPACE_CACHE_TIME: Duration = Duration::from_millis(50);
-/// The percentage of its limit from which a backlog counts as nearly full.
-pub const NEAR_LIMIT_PERCENT: usize = 80;
 /// The percentage of its limit from which rules and forwarders wait for a subscriber that acknowledges messages.
 pub const FORWARD_WAIT_PERCENT: usize = 50;
 /// The time without an acknowledgement after which a subscriber counts as stalled, and is no longer waited for.
@@ -193,6 +186,10 @@ pub(crate) const SOLE_CONSUMER_LEASE: Duration = Duration::from_secs(7);
 pub(crate) const RECALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a move between shards waits for the queues of its partition to load and to finish their forwards.
 pub(crate) const MOVE_PREPARE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a queue delivers nothing while it waits for the commit of its move. After that, it moves as in a failover.
+pub(crate) const MOVE_PAUSE_MAX: Duration = Duration::from_secs(2);
+/// How long a report waits for the metadata that explains why a queue has left its shard.
+pub(crate) const MOVE_NOTICE_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long a planned leader change waits for the forwards in flight, and then for the commit of their progress. Their
 /// targets and the share coordinator may be changing leader at the same time.
 pub(crate) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -256,6 +253,8 @@ pub(crate) const TEMPORARY_TABLE_BYTES_MAX: usize = 32 << 20;
 pub(crate) const TEMPORARY_UPDATE_BYTES_MAX: usize = 512 << 10;
 /// How long a change waits for the other nodes. It is much longer than the time that fencing a dead node takes.
 pub(crate) const TEMPORARY_CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often a channel whose client's token has expired checks for a new one.
+pub(crate) const TOKEN_REFRESH_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often the shards that host none of the changed temporary queues are woken to look at the changes.
 pub(crate) const TEMPORARY_NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 /// The first and the longest delay before a failed call to a peer is repeated.

@@ -7,7 +7,7 @@ use std::ops::Range;
 const ENTRY_BYTES: usize = 64;
 
 /// The annotations of records, by offset.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Annotations {
     by_offset: BTreeMap<i64, Box<[u8]>>,
     memory_bytes: usize,

@@ -7,7 +7,7 @@ use crate::skipped::SkippedSet;
 
 /// A FIFO queue of ascending offsets. The skipped ones come first. The others are *listed* as variable-length
 /// differences, and are not stored: a new owner scans them again.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Backlog {
     pub(crate) skipped: SkippedSet,
     first: Option<i64>,

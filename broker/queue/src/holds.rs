@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::rc::Rc;
+use std::sync::Arc;
 
 use crate::limits::TIMER_SLACK_MS_MAX;
 use crate::policy::Policy;
@@ -15,7 +15,7 @@ use crate::range_map::{length, merged, push_merged};
 const STALE_RANGES_MAX: u64 = 64;
 
 /// The name of the consumer that holds a lock, or `None` for a backoff.
-pub(crate) type Holder = Option<Rc<str>>;
+pub(crate) type Holder = Option<Arc<str>>;
 
 /// Identifies a hold within its queue. Three bytes keep the state of a range of records within eight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -30,7 +30,7 @@ impl HoldId {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Hold {
     pub(crate) deadline_ms: i64,
     pub(crate) holder: Holder,
@@ -39,12 +39,12 @@ pub(crate) struct Hold {
     records: u64,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Holds {
     by_id: BTreeMap<HoldId, Hold>,
     by_deadline: BTreeMap<(i64, Holder), HoldId>,
     /// The number of records that each consumer holds. No count is zero.
-    by_consumer: BTreeMap<Rc<str>, u64>,
+    by_consumer: BTreeMap<Arc<str>, u64>,
     last_id: HoldId,
     range_count: usize,
 }
@@ -58,7 +58,7 @@ impl Holds {
             _ => (now_ms + duration_ms + slack_ms - 1).div_euclid(slack_ms) * slack_ms,
         };
         if let Some(consumer) = &holder {
-            *self.by_consumer.entry(Rc::clone(consumer)).or_default() += length(&range);
+            *self.by_consumer.entry(Arc::clone(consumer)).or_default() += length(&range);
         }
         let id = *self.by_deadline.entry((deadline_ms, holder.clone())).or_insert_with(|| {
             loop {
@@ -156,7 +156,7 @@ impl Holds {
     }
 
     /// Returns the number of records that each consumer holds.
-    pub(crate) fn by_consumer(&self) -> &BTreeMap<Rc<str>, u64> {
+    pub(crate) fn by_consumer(&self) -> &BTreeMap<Arc<str>, u64> {
         &self.by_consumer
     }
 

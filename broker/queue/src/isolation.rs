@@ -4,22 +4,22 @@
 //! until it holds nothing. Both end after [`ISOLATION_MS_MAX`], because a slow record must not stop its consumer.
 
 use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::sync::Arc;
 
 use crate::limits::ISOLATION_MS_MAX;
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Isolation {
     /// The consumers that have acquired a suspect, each with its offset and the end of the isolation.
-    isolated: BTreeMap<Rc<str>, (i64, i64)>,
+    isolated: BTreeMap<Arc<str>, (i64, i64)>,
     /// The consumer that is being drained, and the end of that. Without an end, the time has run out, and the
     /// consumer takes suspects although it holds other records.
-    draining: Option<(Rc<str>, Option<i64>)>,
+    draining: Option<(Arc<str>, Option<i64>)>,
 }
 
 impl Isolation {
-    pub(crate) fn isolate(&mut self, consumer: &Rc<str>, offset: i64, now_ms: i64) {
-        self.isolated.insert(Rc::clone(consumer), (offset, now_ms + ISOLATION_MS_MAX));
+    pub(crate) fn isolate(&mut self, consumer: &Arc<str>, offset: i64, now_ms: i64) {
+        self.isolated.insert(Arc::clone(consumer), (offset, now_ms + ISOLATION_MS_MAX));
     }
 
     /// Returns the suspect that a consumer has acquired recently. It may have settled it since.
@@ -28,8 +28,8 @@ impl Isolation {
     }
 
     /// Starts to drain a consumer, unless another one is being drained.
-    pub(crate) fn drain(&mut self, consumer: &Rc<str>, now_ms: i64) {
-        self.draining.get_or_insert_with(|| (Rc::clone(consumer), Some(now_ms + ISOLATION_MS_MAX)));
+    pub(crate) fn drain(&mut self, consumer: &Arc<str>, now_ms: i64) {
+        self.draining.get_or_insert_with(|| (Arc::clone(consumer), Some(now_ms + ISOLATION_MS_MAX)));
     }
 
     /// Ends the drain if its consumer has become idle, or if it is still running and no suspect is left.

@@ -9,7 +9,7 @@ use std::ops::Range;
 
 /// Maps between offsets and key hashes. Keys with equal hashes are ordered as if they were one key. `H` identifies a
 /// holder.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Keys<H> {
     by_offset: BTreeMap<i64, u64>,
     /// The records that are neither held nor accepted.
@@ -21,7 +21,7 @@ pub struct Keys<H> {
     serial: BTreeSet<H>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Owner<H> {
     holder: H,
     held: u64,

@@ -16,7 +16,7 @@ mod waiting;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::rc::Rc;
+use std::sync::Arc;
 
 use reactor::injected_bugs::{InjectedBug, is_injected};
 
@@ -134,7 +134,7 @@ impl Entry {
 }
 
 /// The delivery state of one partition for one group of consumers. See the [crate] documentation.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Queue {
     /// The stamp of the last command that was applied to the queue.
     stamp: Stamp,
@@ -173,7 +173,7 @@ pub struct Queue {
     level_cursors: Vec<i64>,
     level_count: usize,
     ttl_history: TtlHistory,
-    keys: Keys<Rc<str>>,
+    keys: Keys<Arc<str>>,
     /// The offset from which the keys of unfinished records must be read again.
     rescan_from: Option<i64>,
     isolation: Isolation,
@@ -192,14 +192,14 @@ pub struct Queue {
     changes: Changes,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct StateCounts {
     acquired: u64,
     backoff: u64,
 }
 
 /// What has changed since the last write was encoded, and what that write will settle.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct Changes {
     offsets: RangeSet,
     /// Whether anything other than `offsets` has changed.

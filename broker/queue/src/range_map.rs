@@ -7,7 +7,7 @@ use std::ops::Range;
 pub(crate) const ALL: Range<i64> = i64::MIN..i64::MAX;
 
 /// A map in which adjacent offsets with equal values share one entry.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct RangeMap<T> {
     /// The length and value of each range, by its first offset. Ranges neither overlap nor are empty.
     ranges: BTreeMap<i64, (u32, T)>,

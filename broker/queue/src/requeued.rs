@@ -17,7 +17,7 @@ pub(crate) struct Place {
 }
 
 /// Requeued records, indexed by offset and by place.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Requeued {
     by_offset: RangeMap<Place>,
     by_place: BTreeMap<Place, RangeSet>,

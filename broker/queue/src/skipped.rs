@@ -16,7 +16,7 @@ const CHANGE_BYTES: usize = 24;
 type Page = [u64; 8];
 
 /// A set of offsets that remembers which of its words have changed.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct SkippedSet {
     /// The pages that have any offset, by the first offset that they cover.
     pages: BTreeMap<i64, Page>,

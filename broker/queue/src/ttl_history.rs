@@ -4,7 +4,7 @@ use crate::codec::{DecodeError, Decoder, put_signed, put_unsigned};
 use crate::limits::TTL_CHANGES_MAX;
 
 /// The changes of a queue's time to live. The oldest one also applies to all earlier records.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct TtlHistory(Vec<Change>);
 
 #[derive(Debug, Clone, Copy)]

@@ -1,6 +1,6 @@
 //! Measures the memory of the records that a selector has skipped.
 
-use std::rc::Rc;
+use std::sync::Arc;
 
 use broker_queue::{BatchContent, Clock, LogEpoch, Outcome, Policy, Queue, Stamp, StateEncoder, StoredState};
 
@@ -12,7 +12,7 @@ mod resident;
 fn selecting_every_second_of_two_million_records_takes_less_than_a_megabyte() {
     const RECORDS: i64 = 2_000_000;
     let before = resident_bytes().unwrap();
-    let (mut queue, consumer) = (Queue::new(Stamp(0, 0), 0, Policy::default()), Rc::from("consumer"));
+    let (mut queue, consumer) = (Queue::new(Stamp(0, 0), 0, Policy::default()), Arc::from("consumer"));
     let clock = Clock { now_ms: 0, wall_ms: 0 };
     let write = |queue: &mut Queue, is_snapshot| {
         let mut encoder = StateEncoder::new(is_snapshot, clock, LogEpoch { epoch: 0, start_offset: 0 });

@@ -4,6 +4,7 @@
 //! and deletes consumed records, as for any share group. The messaging layer sets their policy, reads the log for
 //! them, expires their records and sends their dead letters.
 
+use std::any::Any;
 use std::cell::Ref;
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -77,6 +78,16 @@ impl SharePartition {
     /// Changes the state machine, which is given the time of its clock. The change is written within 100 ms.
     pub fn update<T>(&self, change: impl FnOnce(&mut broker_queue::Queue, i64) -> T) -> T {
         self.0.update(|machine| change(machine, now_ms()))
+    }
+
+    /// Leaves state for the next user of the state machine, on this shard or after a move. A leader change drops it.
+    pub fn leave_live_state(&self, state: impl Any + Send) {
+        self.0.live_driver_state.set(Some(Box::new(state)));
+    }
+
+    /// Takes what [`Self::leave_live_state`] has left.
+    pub fn take_live_state<T: Any>(&self) -> Option<Box<T>> {
+        self.0.live_driver_state.take()?.downcast().ok()
     }
 
     /// Writes all changes so far without delay.

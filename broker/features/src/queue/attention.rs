@@ -79,6 +79,14 @@ impl Watch {
         Self { settled, receipts, delivered, dead: Cell::new(Growth::starting_at(dead)) }
     }
 
+    /// Exchanges the observations of two watches.
+    pub(super) fn swap(&self, other: &Self) {
+        self.settled.swap(&other.settled);
+        self.receipts.swap(&other.receipts);
+        self.delivered.swap(&other.delivered);
+        self.dead.swap(&other.dead);
+    }
+
     /// Records the settlements of a consumer.
     pub(super) fn note_settled(&self, consumer: &str, activity: Activity) {
         let settled = &mut *self.settled.borrow_mut();

@@ -63,7 +63,7 @@ pub async fn execute(
             let commands =
                 indexes.iter().map(|&index| (commands[index].0.into(), commands[index].1)).collect();
             let request = QueueRequest::Commands { group: group.to_owned(), commands };
-            let Some(QueueResponse::Commands(outcomes)) = rpc::call_leader(context, first, request).await
+            let Some(QueueResponse::Commands(outcomes)) = rpc::call_leader_node(context, first, request).await
             else {
                 break;
             };
@@ -78,18 +78,19 @@ pub async fn execute(
     results
 }
 
-/// Runs commands on the partitions of this shard.
+/// Runs commands on the partitions of this node, and follows those that move between its shards.
 pub(super) async fn serve(
     features: &Rc<Features>,
     group: &Str,
     commands: Vec<(PartitionKey, QueueCommand)>,
 ) -> Vec<Result<Option<QueueStats>, i16>> {
     let run = async |(partition, command): (PartitionKey, QueueCommand)| {
-        let applied = async {
-            features.context.shard.partition_after_move(partition.into()).await;
-            let owner = Owner::load(features, partition.into()).await?;
-            apply(features, &owner, group, command).await
-        };
+        let (id, group): (PartitionId, Str) = (partition.into(), group.clone());
+        let applied = features.context.on_owner_cancelable(id, move |holder: Rc<Context>| async move {
+            let features = Features::of(&holder).ok_or(ErrorCode::NotLeaderOrFollower)?;
+            let owner = Owner::load(&features, id).await?;
+            Box::pin(apply(&features, &owner, &group, command)).await
+        });
         let result = reactor::timeout(features.context.shard.disk_timeout(COMMAND_TIMEOUT), applied).await;
         result.unwrap_or(Err(ErrorCode::RequestTimedOut)).map_err(i16::from)
     };
@@ -128,7 +129,7 @@ async fn apply(features: &Rc<Features>, owner: &Owner, group: &Str, command: Que
     match command {
         QueueCommand::Describe => {
             partition.settle_early_acks().await?;
-            return Ok(describe(owner, group).await);
+            return describe(owner, group).await;
         }
         QueueCommand::Initialize(stamp, start) => {
             let offset = start_offset(&features.context, partition, group, start).await?;
@@ -155,15 +156,16 @@ async fn apply(features: &Rc<Features>, owner: &Owner, group: &Str, command: Que
             owner.remove(group, Tombstone { stamp, deleted_at_ms: reactor::wall_clock_ms() });
         }
         QueueCommand::Revive => {
-            before = describe(owner, group).await;
+            before = describe(owner, group).await?;
             if let Some((stats, queue)) = before.as_mut().zip(owner.queue(group)) {
+                queue.check_open()?;
                 queue.follow_log_start();
                 stats.revivable = queue.update(broker_queue::Queue::revive);
             }
         }
     }
     owner.journal.commit().wait().await?;
-    Ok(if before.is_some() { before } else { describe(owner, group).await })
+    if before.is_some() { Ok(before) } else { describe(owner, group).await }
 }
 
 /// Counts the unfinished records below `end` that a queue is about to skip, if `retention.consumed` then deletes them.
@@ -174,8 +176,12 @@ pub(super) fn count_skipped(queue: &Queue, reason: Reason, end: i64) {
     }
 }
 
-async fn describe(owner: &Owner, group: &str) -> Option<QueueStats> {
-    Some(owner.queue(group)?.stats().await)
+async fn describe(owner: &Owner, group: &str) -> CommandResult {
+    // A closed owner has no queues, whether or not the group has one.
+    owner.journal.check_open()?;
+    let Some(queue) = owner.queue(group) else { return Ok(None) };
+    let stats = queue.stats().await;
+    if owner.is_current() { Ok(Some(stats)) } else { Err(ErrorCode::NotLeaderOrFollower) }
 }
 
 /// Checks that the owner is open and has applied no later command for the group.
@@ -191,8 +197,8 @@ fn check_stamp(owner: &Owner, group: &str, stamp: QueueStamp) -> Result<Stamp, E
 }
 
 pub(super) fn check_memory(features: &Features) -> Result<(), ErrorCode> {
-    let (used, limit) = (features.queues.used_bytes(), features.context.config.queue.bytes_max);
-    if (used as u64) < limit {
+    let reactor::resource::Fill { used, limit } = features.queues.memory().fill();
+    if used < limit {
         return Ok(());
     }
     if features.context.shard.log_limiter.allows() {

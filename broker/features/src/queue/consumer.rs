@@ -10,7 +10,6 @@ use broker_metadata::view::{Operation, PartitionAccess, TopicRef};
 use broker_server::context::Context;
 use broker_server::peer::Caller;
 use broker_server::route::{self, Reach, RoutingError};
-use broker_server::rpc::HasLeader as _;
 use broker_shard::PartitionId;
 use futures_util::future::join_all;
 use reactor::{Instant, YieldBudget};
@@ -28,6 +27,13 @@ pub struct Consumer {
     pub group: Str,
     /// A name that is unique in the group.
     pub name: Str,
+}
+
+/// What a shard has done with the acknowledgements for one partition.
+enum Handling {
+    Decided(Result<(), ErrorCode>),
+    /// The shard does not lead the partition, and has applied none of them.
+    Returned(PartitionId, Vec<Acknowledgement>),
 }
 
 /// Authorizes the client to consume from a partition, and returns the shard that leads it.
@@ -58,7 +64,8 @@ pub async fn acknowledge(
     partitions: Vec<(PartitionId, Vec<Acknowledgement>)>,
     timeout: Duration,
 ) -> Vec<(PartitionId, Result<(), ErrorCode>)> {
-    let deadline = reactor::now() + timeout;
+    let (home, deadline) = (&features.context.shard, reactor::now() + timeout);
+    let mut stamp = home.move_stamp();
     let (mut results, mut by_shard) = (Vec::with_capacity(partitions.len()), BTreeMap::<_, Vec<_>>::new());
     let mut yield_budget = YieldBudget::every(PARTITIONS_PER_YIELD);
     for (index, (id, acknowledgements)) in partitions.into_iter().enumerate() {
@@ -74,12 +81,23 @@ pub async fn acknowledge(
         results.push((id, result));
         yield_budget.step().await;
     }
-    let calls = by_shard.into_iter().map(|(shard, partitions)| {
-        let consumer = Arc::clone(consumer);
-        features.on_shard(shard, move |leader| acknowledge_locally(leader, consumer, partitions, deadline))
-    });
-    for (index, result) in join_all(calls).await.into_iter().flatten().flatten() {
-        results[index].1 = result;
+    while !by_shard.is_empty() {
+        let calls = std::mem::take(&mut by_shard).into_iter().map(|(shard, partitions)| {
+            let consumer = Arc::clone(consumer);
+            features.on_shard(shard, move |leader| acknowledge_locally(leader, consumer, partitions, deadline))
+        });
+        let handled = join_all(calls).await;
+        let since = std::mem::replace(&mut stamp, home.move_stamp());
+        for (index, handling) in handled.into_iter().flatten().flatten() {
+            match handling {
+                Handling::Decided(result) => results[index].1 = result,
+                Handling::Returned(id, acknowledgements) => {
+                    if let Some(shard) = Box::pin(home.owner_after_move(id, since)).await {
+                        by_shard.entry(shard).or_default().push((index, id, acknowledgements));
+                    }
+                }
+            }
+        }
     }
     results
 }
@@ -93,6 +111,7 @@ pub async fn release(
 ) {
     let context = &features.context;
     let (image, mut by_shard) = (context.shard.image(), BTreeMap::<_, Vec<_>>::new());
+    let stamp = context.shard.move_stamp();
     let mut yield_budget = YieldBudget::every(PARTITIONS_PER_YIELD);
     for id in partitions {
         let partition = image.topic_by_id(&id.topic).and_then(|topic| topic.partition(id.index));
@@ -105,19 +124,43 @@ pub async fn release(
     let calls = by_shard.into_iter().map(|(shard, partitions)| {
         let consumer = Arc::clone(consumer);
         features.on_shard(shard, move |leader| async move {
+            let mut missing = Vec::new();
             for id in partitions {
-                if let Some(queue) = loaded_queue(&leader, id, &consumer.group) {
-                    queue.remove_consumer(&consumer.name, departure);
+                match loaded_queue(&leader, id, &consumer.group) {
+                    Some(queue) => queue.remove_consumer(&consumer.name, departure),
+                    None => missing.push(id),
                 }
                 reactor::yield_if_needed().await;
             }
+            missing
         })
     });
-    join_all(calls).await;
+    for id in join_all(calls).await.into_iter().flatten().flatten() {
+        if context.shard.has_moved(id, stamp) {
+            let remove = move |queue: &Queue, name: &str| queue.remove_consumer(name, departure);
+            Box::pin(change_locks(context, consumer, id, remove)).await;
+        }
+    }
+}
+
+/// Calls `change` with a consumer's queue and name, on whichever shard of this node has that queue.
+pub(super) async fn change_locks(
+    context: &Rc<Context>,
+    consumer: &Arc<Consumer>,
+    id: PartitionId,
+    change: impl FnOnce(&Queue, &str) + Clone + Send + 'static,
+) {
+    let consumer = Arc::clone(consumer);
+    let work = move |owner: Rc<Context>| async move {
+        let queue = Features::of(&owner).and_then(|features| loaded_queue(&features, id, &consumer.group));
+        queue.map(|queue| change(&queue, &consumer.name)).ok_or(ErrorCode::NotLeaderOrFollower)
+    };
+    // Without the queue, there are no locks.
+    let _ = context.on_owner(id, work).await;
 }
 
 /// Returns a queue if it is in memory. No other queue has locks.
-pub(super) fn loaded_queue(features: &Features, id: PartitionId, group: &str) -> Option<Rc<Queue>> {
+fn loaded_queue(features: &Features, id: PartitionId, group: &str) -> Option<Rc<Queue>> {
     features.queues.owners.borrow().get(&id)?.queue(group)
 }
 
@@ -126,19 +169,19 @@ async fn acknowledge_locally(
     consumer: Arc<Consumer>,
     partitions: Vec<(usize, PartitionId, Vec<Acknowledgement>)>,
     deadline: Instant,
-) -> Vec<(usize, Result<(), ErrorCode>)> {
-    let mut commits = Vec::with_capacity(partitions.len());
+) -> Vec<(usize, Handling)> {
+    let (mut commits, mut results) = (Vec::with_capacity(partitions.len()), Vec::new());
     let mut yield_budget = YieldBudget::every(PARTITIONS_PER_YIELD);
     for (index, id, acknowledgements) in partitions {
-        // An acknowledgement during a handover could be neither confirmed nor rejected.
-        features.context.shard.partition_after_move(id).await;
-        commits.push((index, apply(&features, &consumer, id, &acknowledgements)));
+        match apply(&features, &consumer, id, &acknowledgements) {
+            Err(ErrorCode::NotLeaderOrFollower) => results.push((index, Handling::Returned(id, acknowledgements))),
+            commit => commits.push((index, commit)),
+        }
         yield_budget.step().await;
     }
-    let mut results = Vec::with_capacity(commits.len());
     for (index, commit) in commits {
         let committed = reactor::timeout(deadline.since(reactor::now()), async { commit?.wait().await });
-        results.push((index, committed.await.unwrap_or(Err(ErrorCode::RequestTimedOut))));
+        results.push((index, Handling::Decided(committed.await.unwrap_or(Err(ErrorCode::RequestTimedOut)))));
         yield_budget.step().await;
     }
     results
@@ -150,18 +193,12 @@ fn apply(
     id: PartitionId,
     acknowledgements: &[Acknowledgement],
 ) -> Result<Commit, ErrorCode> {
-    let context = &features.context;
-    // A move to another shard has released the locks.
-    let here = context.address();
-    let has_moved =
-        || id.leader(context).is_some_and(|it| it.address.node == here.node && it.address != here);
-    let owner = Owner::start(features, id)
-        .map_err(|code| if has_moved() { ErrorCode::InvalidRecordState } else { code })?;
+    let owner = Owner::start(features, id)?;
     // If the queues are still loading, the locks were lost with their previous owner.
     let missing =
         if owner.is_loaded() { ErrorCode::UnknownTopicOrPartition } else { ErrorCode::InvalidRecordState };
     let queue = owner.queue(&consumer.group).ok_or(missing)?;
-    queue.refresh_config(context);
+    queue.refresh_config(&features.context);
     if !queue.config().allows_renewal && acknowledgements.iter().any(|ack| ack.outcome == Outcome::Renew) {
         return Err(ErrorCode::InvalidRecordState);
     }

@@ -122,6 +122,8 @@ async fn transfer_once(context: &Rc<Context>, queue: &Queue) -> Result<(), Trans
             if is_injected(InjectedBug::CopyWithoutSequence) {
                 (transfer.producer_id, transfer.producer_epoch) = next_producer(context, queue)?;
             }
+            // A transfer that has come from another shard may not be committed yet.
+            queue.journal.commit_changes().wait().await.map_err(|_| TransferError::Closed)?;
             let batch = build_batch(context, queue, &transfer, false).await?;
             (transfer, batch)
         }

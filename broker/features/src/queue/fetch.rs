@@ -30,7 +30,7 @@ use futures_util::stream::FuturesUnordered;
 use reactor::{Instant, YieldBudget};
 use wire::kafka::ErrorCode;
 
-use super::consumer::{Consumer, loaded_queue, locate};
+use super::consumer::{Consumer, change_locks, locate};
 use super::owner::Owner;
 use super::sessions::SessionView;
 use super::{AcquireLimits, Delivery, Queue, find};
@@ -88,7 +88,7 @@ pub async fn fetch(
     let error_deadline = deadline.min(reactor::now() + QUEUE_ERROR_DELAY);
     let acl_edition = context.shard.acl_edition();
     let mut fetched = Fetched::new();
-    let located = loop {
+    loop {
         let stamp = context.shard.move_stamp();
         let located = locate_all(context, caller, &session.partitions, request, &mut fetched).await;
         let has_invisible_acks =
@@ -102,9 +102,9 @@ pub async fn fetch(
         }
         let has_moved = remove_moved(context, stamp, &mut fetched).await;
         if !has_moved || !fetched.is_empty() || reactor::now() >= deadline {
-            break located;
+            break;
         }
-    };
+    }
     if !budget.has_records {
         if !fetched.is_empty() {
             let _ = reactor::timeout(error_deadline.since(reactor::now()), liveness.expedited()).await;
@@ -116,8 +116,8 @@ pub async fn fetch(
     let has_acls_changed = acl_edition != context.shard.acl_edition();
     if !is_wanted || (has_acls_changed && !is_authorized(context, caller, consumer, &fetched)) {
         for (id, result) in std::mem::take(&mut fetched) {
-            if let Some(((shard, _), delivery)) = located.iter().find(|(_, at)| *at == id).zip(result.ok()) {
-                cancel(features, consumer, *shard, id, delivery).await;
+            if let Ok(delivery) = result {
+                cancel(context, consumer, id, delivery).await;
             }
         }
     }
@@ -241,7 +241,7 @@ async fn wait_on_shards(
         calls.push(async move {
             let wait = move |leader| wait_locally(leader, consumer, ids, budget, interrupt_rx);
             let found = features.on_shard(shard, wait).await;
-            (shard, found.unwrap_or_else(|_| vec![(first, Err(ErrorCode::NotLeaderOrFollower))]))
+            found.unwrap_or_else(|_| vec![(first, Err(ErrorCode::NotLeaderOrFollower))])
         });
     }
     let expedited = pin!(caller.peer.liveness.expedited());
@@ -253,13 +253,13 @@ async fn wait_on_shards(
     // The calls are interrupted and not dropped, because their results may be on the way with records.
     drop(interrupts);
     let mut fetched = Fetched::new();
-    while let Some((shard, found)) = if next.is_some() { next.take() } else { calls.next().await } {
+    while let Some(found) = if next.is_some() { next.take() } else { calls.next().await } {
         let is_first = !budget.has_records;
         for (id, result) in found {
             let fits = |delivery| budget.admits(delivery) && delivery.records() <= budget.limits.records_max;
             let is_surplus = !is_first && result.as_ref().is_ok_and(|delivery| !fits(delivery));
             match result {
-                Ok(delivery) if is_surplus => cancel(features, consumer, shard, id, delivery).await,
+                Ok(delivery) if is_surplus => cancel(&features.context, consumer, id, delivery).await,
                 result => fetched.push((id, result.inspect(|delivery| budget.spend(delivery)))),
             }
         }
@@ -276,21 +276,10 @@ fn is_authorized(context: &Context, caller: &Caller<'_>, consumer: &Consumer, fe
 }
 
 /// Takes back records that will not be sent.
-async fn cancel(
-    features: &Rc<Features>,
-    consumer: &Arc<Consumer>,
-    shard: ShardId,
-    id: PartitionId,
-    delivery: Delivery,
-) {
-    let (consumer, acquired) = (Arc::clone(consumer), delivery.acquired);
-    let cancel = move |leader: Rc<Features>| async move {
-        if let Some(queue) = loaded_queue(&leader, id, &consumer.group) {
-            queue.cancel(&consumer.name, &acquired);
-        }
-    };
-    // A shard that has stopped has no locks.
-    let _ = features.on_shard(shard, cancel).await;
+async fn cancel(context: &Rc<Context>, consumer: &Arc<Consumer>, id: PartitionId, delivery: Delivery) {
+    let acquired = delivery.acquired;
+    let cancel = move |queue: &Queue, name: &str| queue.cancel(name, &acquired);
+    Box::pin(change_locks(context, consumer, id, cancel)).await;
 }
 
 /// Acquires the records that are available now from partitions of this shard, in order. Also returns whether a

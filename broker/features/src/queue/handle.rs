@@ -1,5 +1,6 @@
 //! One queue on its owner: the state machine, its settings, and the consumers that wait for it.
 
+use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
@@ -15,13 +16,14 @@ use broker_server::forwards::ReportedPause;
 use broker_shard::partition::{Isolation, Partition};
 use broker_shard::queues::QueueStats;
 use reactor::injected_bugs::{InjectedBug, is_injected};
-use reactor::resource::ClientKey;
+use reactor::resource::{ClientKey, Fill, PooledUsage, Share};
 use reactor::sync::{Notify, Semaphore};
 use wire::kafka::{ErrorCode, Str, Uuid};
 
 use super::attention::Watch;
 use super::discards::{DiscardCounter, reason_for};
 use super::driver::Driver;
+use super::group_sizes::GroupSize;
 use super::inspection::CleanInspection;
 use super::journal::{Commit, Journal, now_ms};
 use super::metrics::Meter;
@@ -47,6 +49,8 @@ pub struct Queue {
     pub(super) driver: Driver,
     pub(super) partition: Rc<Partition>,
     pub(super) machine: RefCell<broker_queue::Queue>,
+    /// The state that a driver has left for its successor. It is not stored, and so lasts as long as `machine`.
+    pub(super) live_driver_state: Cell<Option<Box<dyn Any + Send>>>,
     pub(super) journal: Rc<Journal>,
     config: RefCell<Rc<ShareConfig>>,
     /// The parsed form of the filter in `config`.
@@ -81,8 +85,8 @@ pub struct Queue {
     pub(super) discards: DiscardCounter,
     pub(super) warnings: Warnings,
     pub(super) charged_bytes: Cell<usize>,
-    shard_bytes: Rc<Cell<usize>>,
-    shard_bytes_max: usize,
+    group_size: Rc<GroupSize>,
+    shard_bytes: Rc<PooledUsage>,
 }
 
 impl Queue {
@@ -99,7 +103,7 @@ impl Queue {
             machine.set_policy(pop::policy_for(&machine));
             features.queues.pop_queue_added.notify_all();
             let group: Str = group.to_owned().into();
-            (Driver::Pop(pop::State::new(&features.queues.pop_groups, &group)), group)
+            (Driver::Pop(pop::State::default()), group)
         } else if name.starts_with(GROUP_PREFIX) {
             (Driver::Amqp, name.clone())
         } else {
@@ -108,12 +112,14 @@ impl Queue {
         };
         let queue = Self {
             discards: DiscardCounter::new(&context.shard, &group, partition.id.topic),
+            group_size: features.queues.group_sizes.of(&name),
             watch: Watch::new(machine.depth(0).dead),
             name,
             group,
             driver,
             partition,
             machine: RefCell::new(machine),
+            live_driver_state: Cell::new(None),
             journal,
             filter: RefCell::new(parse_filter(&config)),
             config: RefCell::new(Rc::new(config)),
@@ -136,7 +142,6 @@ impl Queue {
             warnings: Warnings::default(),
             charged_bytes: Cell::new(0),
             shard_bytes: Rc::clone(&features.queues.used_bytes),
-            shard_bytes_max: super::unreserved_bytes(context),
         };
         queue.update(|_| ());
         Rc::new(queue)
@@ -276,11 +281,12 @@ impl Queue {
         Horizon { visible_end, admits_new, scans_ahead: true }
     }
 
-    /// Returns whether the queue may grow. Each failed POP message has a lock of its own for hours, so a POP group may
-    /// take only as much memory as it leaves to others.
+    /// Returns whether the queue may grow. Its group may take only as much memory as it leaves to others.
     pub(super) fn has_memory(&self) -> bool {
-        let group_bytes = self.driver.pop().map_or(0, |pop| pop.group_bytes.get());
-        self.shard_bytes.get() + group_bytes < self.shard_bytes_max
+        let Fill { used, limit } = self.shard_bytes.fill();
+        // The last eighth is reserved for new and small queues.
+        let free = (limit - limit / 8).saturating_sub(used);
+        Share::HALF.allows(self.group_size.bytes.get(), free)
     }
 
     /// Returns a reader of the records that the group may receive.
@@ -311,10 +317,8 @@ impl Queue {
 
     fn charge(&self, bytes: usize) {
         let previous = self.charged_bytes.replace(bytes);
-        let group_bytes = self.driver.pop().map(|pop| &pop.group_bytes);
-        for total in group_bytes.into_iter().chain([&self.shard_bytes]) {
-            total.set(total.get() + bytes - previous);
-        }
+        self.group_size.bytes.update(|total| total + bytes - previous);
+        self.shard_bytes.set(self.shard_bytes.get() + bytes - previous);
     }
 
     /// Returns the age of the oldest unfinished record, using the newest timestamp of its batch.

@@ -88,7 +88,7 @@ impl Queue {
         }
     }
 
-    fn take_new_events(&self) -> QueueEvents {
+    pub(super) fn take_new_events(&self) -> QueueEvents {
         self.meter.take_increase(self.machine.borrow().counters())
     }
 

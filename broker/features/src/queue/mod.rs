@@ -3,7 +3,8 @@
 //! The leader of a partition is the *owner* of all its queues, one per group. It keeps each in a
 //! [`broker_queue::Queue`] state machine, and stores their state in `__share_group_state` through the
 //! [`state_log`]. An acknowledgement is confirmed only once that write is committed. An owner that loses its
-//! leadership or is fenced drops everything, and the next owner loads the committed state.
+//! leadership or is fenced drops everything, and the next owner loads the committed state. In a move between shards,
+//! the queues go with their partition instead.
 //!
 //! A protocol serves a consumer from any shard of the node with [`sessions`], [`fetch`] and [`consumer`]. Those
 //! call [`find`] on the shard that leads the partition, and then use the [`Queue`]. [`commands`] creates,
@@ -14,15 +15,19 @@
 
 pub mod amqp;
 mod attention;
+mod backlogs;
 pub mod commands;
+mod consumed;
 pub mod consumer;
+mod consumer_offsets;
 pub(crate) mod dead_letters;
 mod delivery;
 mod discards;
 mod driver;
 pub mod fetch;
+mod group_sizes;
 mod handle;
-mod handover;
+pub(crate) mod handover;
 mod inspection;
 mod journal;
 pub(crate) mod lifecycle;
@@ -33,22 +38,22 @@ pub mod reader;
 mod reclaim;
 pub(crate) mod record_state;
 mod registration;
+pub mod retention;
 pub mod sessions;
 pub(crate) mod share_coordinator;
 pub mod stall;
 mod state_log;
 mod warnings;
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_metrics::queues::QueueSeries;
-use broker_server::context::Context;
 use broker_shard::PartitionId;
 use broker_shard::queues::{QueueRequest, QueueResponse};
-use futures_util::future::join;
+use reactor::resource::PooledUsage;
 use reactor::sync::Notify;
 use wire::kafka::{ErrorCode, Str};
 
@@ -59,37 +64,37 @@ pub use handover::PausedQueues;
 pub use journal::{Commit, coalesced};
 
 use crate::Features;
-use crate::limits::QUEUE_RELEASE_TIMEOUT;
 use owner::Owner;
-
-/// Returns the part of `queues.bytes` that large queues may fill. The last eighth is reserved for new and small ones.
-pub(crate) fn unreserved_bytes(context: &Context) -> usize {
-    let bytes_max = context.config.queue.bytes_max as usize;
-    bytes_max - bytes_max / 8
-}
 
 /// The queues of the partitions that one shard leads.
 #[derive(Default)]
 pub struct Queues {
     owners: RefCell<BTreeMap<PartitionId, Rc<Owner>>>,
     /// The estimated memory of all queues and of the shard's share coordinators, in bytes.
-    used_bytes: Rc<Cell<usize>>,
+    used_bytes: Rc<PooledUsage>,
     sessions: sessions::Sessions,
     closed_events: Rc<metrics::ClosedEvents>,
     series: RefCell<Option<Arc<QueueSeries>>>,
     absent: registration::AbsentQueues,
     pop_queue_added: Notify,
-    pop_groups: pop::GroupSizes,
+    group_queries: consumer_offsets::Queries,
+    nearly_full: backlogs::NearlyFull,
+    group_sizes: Rc<group_sizes::GroupSizes>,
 }
 
 impl Queues {
-    pub(crate) fn new(used_bytes: Rc<Cell<usize>>) -> Self {
+    pub(crate) fn new(used_bytes: Rc<PooledUsage>) -> Self {
         Self { used_bytes, ..Self::default() }
     }
 
     /// Returns the estimated memory of all queues and of the shard's share coordinators, in bytes.
     pub fn used_bytes(&self) -> usize {
         self.used_bytes.get()
+    }
+
+    /// Returns the shard's usage of `queues.bytes`, which all shards of the node pool.
+    pub fn memory(&self) -> &PooledUsage {
+        &self.used_bytes
     }
 
     /// Returns the estimated memory of the queues of one partition, in bytes.
@@ -114,15 +119,6 @@ impl Queues {
         let Some(owner) = self.owners.borrow().get(&partition).cloned() else { return };
         owner.wait_until_opened().await;
         let _ = owner.journal.commit_changes().wait().await;
-    }
-
-    /// Drops the queues of a partition that is leaving this shard, once the acknowledgements so far are committed or
-    /// [`QUEUE_RELEASE_TIMEOUT`] has passed. Its next owner loads their committed state.
-    pub(crate) async fn release(&self, partition: PartitionId) {
-        let Some(owner) = self.owners.borrow_mut().remove(&partition) else { return };
-        let settled = join(owner.wait_until_opened(), owner.journal.requested_commit().wait());
-        let _ = reactor::timeout(QUEUE_RELEASE_TIMEOUT, settled).await;
-        owner.close();
     }
 
     /// Drops all queues when the shard shuts down.

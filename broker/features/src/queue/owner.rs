@@ -8,12 +8,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use broker_queue::limits::TOMBSTONE_LIFETIME_MS;
-use broker_queue::{Clock, DecodeError, LogEpoch, StateEncoder, StoredState, Tombstone};
-use broker_server::context::Context;
-use broker_server::rpc;
+use broker_queue::{Clock, DecodeError, LogEpoch, Stamp, StateEncoder, StoredState, Tombstone};
 use broker_shard::PartitionId;
 use broker_shard::partition::{Leadership, Partition, Role};
-use broker_shard::queues::{QueueRequest, QueueResponse};
 use bytes::Bytes;
 use futures_util::future::select;
 use reactor::injected_bugs::{InjectedBug, is_injected};
@@ -24,6 +21,7 @@ use storage::types::{LeaderEpoch, Offset};
 use tracing::{error, warn};
 use wire::kafka::{ErrorCode, Str};
 
+use super::consumed::Deletions;
 use super::dead_letters;
 use super::handle::Queue;
 use super::journal::{Journal, now_ms, tick_within_ms};
@@ -31,7 +29,6 @@ use super::reclaim::Reclaim;
 use super::state_log::{StateWriter, WriteKind};
 use crate::Features;
 use crate::limits::QUEUE_SNAPSHOT_AFTER_BYTES_MIN;
-use crate::record_features::dedup;
 
 /// The longest time between two runs of the maintenance task, unless the owner is idle.
 const MAINTENANCE_INTERVAL_MS: i64 = 1_000;
@@ -39,6 +36,8 @@ const MAINTENANCE_INTERVAL_MS: i64 = 1_000;
 const IDLE_MAINTENANCE_INTERVAL_MS: i64 = 60_000;
 /// The interval at which a new leader checks whether it knows the end of its log.
 const END_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The name of the tombstone whose stamp is [`Owner::deleted_end`]. No group has this name.
+const DELETED_RECORDS: &str = "";
 
 /// The queues of one partition.
 pub(super) struct Owner {
@@ -53,8 +52,7 @@ pub(super) struct Owner {
     is_loaded: Cell<bool>,
     /// Notified when the load ends or the owner closes.
     status_changed: Notify,
-    /// The monotonic time before which no further consumed records are deleted.
-    next_deletion_ms: Cell<i64>,
+    pub(super) deletions: Deletions,
     pub(super) reclaim: Reclaim,
 }
 
@@ -83,7 +81,7 @@ impl Owner {
             has_opened: Cell::new(false),
             is_loaded: Cell::new(false),
             status_changed: Notify::new(),
-            next_deletion_ms: Cell::new(0),
+            deletions: Deletions::default(),
             reclaim: Reclaim::default(),
         });
         owners.borrow_mut().insert(id, Rc::clone(&owner)).inspect(|previous| previous.close());
@@ -111,6 +109,12 @@ impl Owner {
         self.is_loaded.get()
     }
 
+    /// Makes the queues available. Before the owner's task has run, this replaces their load.
+    pub(super) fn mark_loaded(&self) {
+        self.is_loaded.set(true);
+        self.status_changed.notify_all();
+    }
+
     pub(super) fn queue(&self, group: &str) -> Option<Rc<Queue>> {
         self.queues.borrow().get(group).cloned()
     }
@@ -123,8 +127,24 @@ impl Owner {
         self.tombstones.borrow().get(group).map(|(tombstone, _)| *tombstone)
     }
 
-    /// Adds a queue, in place of any queue or tombstone of its group.
-    pub(super) fn insert(&self, features: &Features, group: &Str, machine: broker_queue::Queue) -> Rc<Queue> {
+    /// Returns the offset below which this owner or an earlier one has decided to delete the consumed records.
+    pub(super) fn deleted_end(&self) -> i64 {
+        self.tombstone(DELETED_RECORDS).map_or(0, |tombstone| tombstone.stamp.1)
+    }
+
+    /// Sets [`Self::deleted_end`], which the next write stores.
+    pub(super) fn set_deleted_end(&self, offset: i64) {
+        let tombstone = Tombstone { stamp: Stamp(0, offset), deleted_at_ms: reactor::wall_clock_ms() };
+        self.remove(&Str::from_static(DELETED_RECORDS), tombstone);
+    }
+
+    pub(super) fn tombstones(&self) -> Vec<(Str, Tombstone)> {
+        self.tombstones.borrow().iter().map(|(group, (tombstone, _))| (group.clone(), *tombstone)).collect()
+    }
+
+    /// Adds a queue, in place of any queue or tombstone of its group. It starts no lower than [`Self::deleted_end`].
+    pub(super) fn insert(&self, features: &Features, group: &Str, mut machine: broker_queue::Queue) -> Rc<Queue> {
+        machine.skip_unread_below(self.deleted_end());
         let (partition, journal) = (Rc::clone(&self.partition), Rc::clone(&self.journal));
         let queue = Queue::new(features, group.detached(), partition, journal, machine);
         self.tombstones.borrow_mut().remove(group);
@@ -165,17 +185,19 @@ impl Owner {
             StateWriter::open(&features.context, self.partition.id, self.leadership.epoch).await.ok()?;
         self.has_opened.set(true);
         self.status_changed.notify_all();
-        // At first, the high watermark can be below records that the previous owner has delivered.
-        self.partition.settle_early_acks().await.ok()?;
-        while self.partition.check_end_known().is_err() {
-            reactor::sleep(END_POLL_INTERVAL).await;
+        // The queues that have come from another shard are newer than the stored ones.
+        if !self.is_loaded.get() {
+            // At first, the high watermark can be below records that the previous owner has delivered.
+            self.partition.settle_early_acks().await.ok()?;
+            while self.partition.check_end_known().is_err() {
+                reactor::sleep(END_POLL_INTERVAL).await;
+            }
+            let Some(stored) = self.decode(&writes).await else { return std::future::pending().await };
+            self.journal.check_open().ok()?;
+            self.restore(features, stored);
+            self.mark_loaded();
         }
-        let Some(stored) = self.decode(&writes).await else { return std::future::pending().await };
         drop(writes);
-        self.journal.check_open().ok()?;
-        self.restore(features, stored);
-        self.is_loaded.set(true);
-        self.status_changed.notify_all();
         // The first write is a snapshot, which also supersedes any records that the load could not use.
         let (mut snapshot_bytes, mut update_bytes) = (0, usize::MAX);
         loop {
@@ -231,6 +253,13 @@ impl Owner {
         let tombstones =
             stored.tombstones.into_iter().map(|(group, tombstone)| (group.into(), (tombstone, true)));
         self.tombstones.borrow_mut().extend(tombstones);
+        let deleted_end = self.deleted_end().min(intact_end).min(self.partition.high_watermark());
+        if is_injected(InjectedBug::DeletionNotInherited) {
+            self.set_deleted_end(0);
+        } else if deleted_end < self.deleted_end() || deleted_end > self.partition.log_start_offset() {
+            // This also renews the tombstone, which may have expired while the partition had no leader.
+            self.set_deleted_end(deleted_end);
+        }
     }
 
     /// Returns the offset up to which the log is the one that the stored state refers to. After an unclean
@@ -320,7 +349,7 @@ impl Owner {
                 reactor::yield_if_needed().await;
             }
             self.delete_consumed(features);
-            self.reclaim_space(context);
+            self.reclaim_space(features);
             reactor::yield_if_needed().await;
             let due = |queue: &Rc<Queue>| {
                 let expiry_ms = if checks_head(queue) { queue.next_expiry_ms.get() } else { i64::MAX };
@@ -343,68 +372,6 @@ impl Owner {
             && !may_delete
             && !self.reclaim.is_postponed()
             && queues.values().all(|queue| queue.driver.rules().may_idle && queue.horizon().admits_new)
-    }
-
-    /// With `retention.consumed`, advances the log start offset to the first record that any queue needs.
-    fn delete_consumed(self: &Rc<Self>, features: &Rc<Features>) {
-        let config = self.partition.config();
-        if !(config.retention_consumed && config.has_delete_policy())
-            || now_ms() < self.next_deletion_ms.get()
-        {
-            return;
-        }
-        if features
-            .context
-            .shard
-            .image()
-            .topic_by_id(&self.partition.id.topic)
-            .is_none_or(|topic| topic.internal)
-        {
-            return;
-        }
-        if self.consumed_end(features).is_some() {
-            self.next_deletion_ms.set(i64::MAX);
-            let (owner, features) = (Rc::clone(self), Rc::clone(features));
-            spawn("queue-retention", async move {
-                if owner.has_all_groups(&features.context).await
-                    && let Some(offset) = owner.consumed_end(&features)
-                {
-                    // Storage errors are logged, and the next run tries again.
-                    let _ = crate::tiering::delete_records(&features.context, &owner.partition, offset).await;
-                }
-                owner.next_deletion_ms.set(now_ms() + MAINTENANCE_INTERVAL_MS * 9 / 10);
-            });
-        }
-    }
-
-    /// Returns the offset below which no queue needs any record, if that is above the log start offset. Asks for the
-    /// relocation of the pending delayed records that hold it back.
-    fn consumed_end(&self, features: &Rc<Features>) -> Option<i64> {
-        let needed_from = |queue: Rc<Queue>| queue.machine.borrow().committed_start_offset();
-        let needed = self.queues().into_iter().map(needed_from);
-        let consumed =
-            if is_injected(InjectedBug::RetentionFollowsFastestGroup) { needed.max() } else { needed.min() };
-        // A follower that falls below the log start offset loses its producer state.
-        let offset = consumed??.min(self.partition.lowest_in_sync_end());
-        // Pending timers and the message IDs of the deduplication window exist only in the log.
-        let offset = offset.min(dedup::first_needed_offset(features, &self.partition));
-        features.timers.request_relocation(self.partition.id, offset);
-        let offset = offset.min(self.partition.log.retention_limit().0);
-        (offset > self.partition.log_start_offset() && self.has_all_amqp_queues(&features.context))
-            .then_some(offset)
-    }
-
-    /// Returns whether every group of the topic has its queue on this partition. Their coordinators create the
-    /// queues of an added partition independently, so its groups are compared with the groups of partition 0 before
-    /// any of its records are deleted.
-    async fn has_all_groups(&self, context: &Rc<Context>) -> bool {
-        let first = PartitionId { index: 0, ..self.partition.id };
-        if self.partition.id == first || self.partition.log_start_offset() > 0 {
-            return true;
-        }
-        let response = rpc::call_leader(context, first, QueueRequest::Groups(first.into())).await;
-        let Some(QueueResponse::Groups(Some(groups))) = response else { return false };
-        groups.iter().all(|group| self.queue(group).is_some())
     }
 }
 

@@ -3,9 +3,8 @@
 //! A POP lock belongs to a [`Receipt`] and not to a connection, and is committed before the consumer gets its message.
 //! The RocketMQ front end creates and deletes the queues, following the committed offsets of their groups.
 
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
-use std::rc::{Rc, Weak};
+use std::cell::Cell;
+use std::rc::Rc;
 
 use broker_filter::Filter;
 use broker_metadata::view::POP_QUEUE_PREFIX;
@@ -51,33 +50,9 @@ pub struct Activity {
 }
 
 /// The state that a POP queue has in addition to that of every queue.
-pub(super) struct State {
-    activity: Activity,
-    /// The memory of all queues that the group has on this shard.
-    pub(super) group_bytes: Rc<Cell<usize>>,
-}
-
-impl State {
-    pub(super) fn new(sizes: &GroupSizes, group: &Str) -> Self {
-        Self { activity: Activity::default(), group_bytes: sizes.bytes_of(group) }
-    }
-}
-
-/// The memory of each POP group on one shard, in bytes.
 #[derive(Default)]
-pub(super) struct GroupSizes(RefCell<BTreeMap<Str, Weak<Cell<usize>>>>);
-
-impl GroupSizes {
-    /// Returns the counter that a group's queues share.
-    fn bytes_of(&self, group: &Str) -> Rc<Cell<usize>> {
-        let sizes = &mut *self.0.borrow_mut();
-        sizes.get(group).and_then(Weak::upgrade).unwrap_or_else(|| {
-            sizes.retain(|_, bytes| bytes.strong_count() > 0);
-            let bytes = Rc::default();
-            sizes.insert(group.clone(), Rc::downgrade(&bytes));
-            bytes
-        })
-    }
+pub(super) struct State {
+    pub(super) activity: Activity,
 }
 
 impl Queue {

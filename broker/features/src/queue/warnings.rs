@@ -30,6 +30,17 @@ pub(super) struct LockExpiries {
     forget_ms: i64,
 }
 
+impl Warnings {
+    /// Exchanges the contents of two values.
+    pub(super) fn swap(&self, other: &Self) {
+        for (own, other) in [(&self.blocked, &other.blocked), (&self.lock_expired, &other.lock_expired)] {
+            own.next_ms.swap(&other.next_ms);
+            own.logged_count.swap(&other.logged_count);
+        }
+        self.lock_expiries.swap(&other.lock_expiries);
+    }
+}
+
 impl LockExpiries {
     pub(super) fn recent(self, now_ms: i64) -> u64 {
         if now_ms < self.forget_ms { self.recent } else { 0 }

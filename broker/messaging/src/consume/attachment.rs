@@ -41,6 +41,8 @@ pub(super) struct Attachment {
     instance: Cell<Option<u64>>,
     /// The leader epoch of the last delivery. After an unclean election, it shows which offsets have other records.
     pub(super) delivery_epoch: Cell<i32>,
+    /// The leader epoch of the last host that has replied.
+    host_epoch: Cell<i32>,
     subscriptions: RefCell<BTreeMap<SubscriptionId, Weak<Channel>>>,
     pub(super) log: RefCell<SettlementLog>,
     /// The last round whose commit must not be delayed.
@@ -83,6 +85,7 @@ impl Attachment {
             route: RefCell::new(Some(route.clone())),
             instance: Cell::new(None),
             delivery_epoch: Cell::new(route.epoch()),
+            host_epoch: Cell::new(route.epoch()),
             subscriptions: RefCell::default(),
             log: RefCell::default(),
             urgent_round: Cell::default(),
@@ -126,11 +129,9 @@ impl Attachment {
         }
     }
 
-    /// Keeps a settlement until it is committed, and returns its round. Returns `None` if it needs no commit.
+    /// Keeps a settlement until it is committed, and returns its round. Returns `None` if nothing must wait for that.
     pub(super) fn record(&self, offsets: Range<i64>, settlement: Settlement) -> Option<Round> {
-        if self.is_stream
-            || matches!(settlement, Settlement::Undelivered | Settlement::Release | Settlement::Retry)
-        {
+        if self.is_stream {
             return None;
         }
         let mut log = self.log.borrow_mut();
@@ -140,7 +141,7 @@ impl Attachment {
         } else if earlier == 0 {
             self.wake.notify_one_waiting();
         }
-        Some(round)
+        settlement.needs_commit().then_some(round)
     }
 
     /// Keeps annotations until they are committed, which is requested at once in order to free their memory.
@@ -248,10 +249,17 @@ impl Attachment {
     async fn resume(&self, messaging: &Messaging, route: &Route) -> Option<()> {
         let mut subscriptions = Vec::new();
         self.for_each_subscription(|channel, id| subscriptions.extend(channel.resume(id, route)));
-        let (settlements, epoch) = (self.log.borrow().to_vec(), self.delivery_epoch.get());
+        let (mut settlements, epoch) = (self.log.borrow().to_vec(), self.delivery_epoch.get());
+        if route.epoch() != self.host_epoch.get() {
+            settlements.retain(|settled| settled.settlement.needs_commit());
+        }
         let (host_term, annotations) = (route.term(), self.log.borrow().annotations());
         let resume = Resume { part: self.part, host_term, epoch, settlements, annotations, subscriptions };
-        let Reply::Resumed { is_accepted, instance } = route.resume(resume).await else { return None };
+        let reply = route.resume(resume);
+        // The credit travels in the same batch, so that the host knows its waiting consumers before it applies any limit.
+        self.for_each_subscription(|channel, _| channel.flush_as_scheduled());
+        let Reply::Resumed { is_accepted, instance } = reply.await else { return None };
+        self.host_epoch.set(route.epoch());
         self.instance.set(Some(instance));
         if !is_accepted {
             if let Some(queue) = messaging.topology().queue_by_id(&Uuid(self.part.queue))

@@ -69,6 +69,10 @@ pub(super) async fn run(messaging: &Rc<Messaging>, host: &Rc<Host>, store: &dyn 
         dispatcher.delete_if_unused().await;
         dispatcher.departures.drain(..).for_each(|responder| responder.respond(Reply::Done));
         host.update_demand();
+        if let Some((request, stored)) = host.pause_request.take().zip(store.recoverable()) {
+            Box::pin(host.stay_paused(stored, request)).await;
+            continue;
+        }
         let is_idle = !dispatcher.serve_next().await;
         dispatcher.report_unused_reservations(is_idle);
         dispatcher.finish_drains();

@@ -6,7 +6,8 @@ use reactor::Instant;
 
 use crate::limits::RESUBSCRIPTION_GRACE;
 
-/// The use of a queue, as seen by one host. The next host learns only whether it has had a consumer.
+/// The use of a queue, as seen by one host. After a failover, the next host learns only whether it has had a consumer.
+#[derive(Clone, Copy)]
 pub(super) struct Lifetime {
     last_used: Instant,
     kept_until: Instant,

@@ -84,7 +84,7 @@ fn only_appends(queue: &QueueDefinition) -> bool {
 
 /// Returns the increase of each counter since the previous call. A canceled delivery lowers a counter, which then
 /// reports no increase until it has caught up.
-fn take_increase(host: &Host, counters: StoreCounters) -> QueueEvents {
+pub(super) fn take_increase(host: &Host, counters: StoreCounters) -> QueueEvents {
     let (mut reported, mut increase) = (host.reported_events.get(), QueueEvents::default());
     for (event, count) in [
         (QueueEvent::Published, counters.published),

@@ -19,6 +19,7 @@ mod roster;
 mod schedule;
 mod session;
 mod subscription;
+mod suspension;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -40,6 +41,7 @@ pub use self::browse::Browser;
 use self::gauges::HeadTimestamp;
 pub use self::recovery::leave;
 pub(crate) use self::registry::{Hosts, start};
+pub(crate) use self::suspension::SuspendedHost;
 use crate::Messaging;
 use crate::consume::protocol::{Batch, Command};
 use crate::consume::retry::{self, describe};
@@ -52,7 +54,7 @@ use crate::topology::{HostOf, QueuePart};
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Default)]
 pub struct QueueStatus {
     pub depth: Depth,
-    /// The event counts since the host started.
+    /// The event counts since the leader last changed.
     pub counters: StoreCounters,
     /// The part of the messages that is on disk, for a temporary queue.
     pub paged_out: PagedOut,
@@ -138,11 +140,14 @@ pub async fn peek(
     Ok(messages)
 }
 
-/// Returns the state of every part that this shard hosts and has loaded.
+/// Returns the state of every part that this shard hosts and has loaded, with only the events on this shard.
 pub(crate) async fn local_statuses(messaging: &Messaging) -> Vec<(QueuePart, QueueStatus)> {
     let mut statuses = Vec::new();
     for host in messaging.hosts.all() {
-        statuses.extend(host.status().map(|status| (host.part, status)));
+        if let Some(status) = host.status() {
+            let counters = status.counters.since(host.inherited_counters.get());
+            statuses.push((host.part, QueueStatus { counters, ..status }));
+        }
         reactor::yield_if_needed().await;
     }
     statuses
@@ -350,7 +355,7 @@ async fn call(
     request: &dyn Fn() -> Request,
 ) -> Result<Response, Exception> {
     let attempt =
-        async || match rpc::call_leader(&messaging.context, HostOf(messaging, part), request()).await {
+        async || match rpc::call_leader_node(&messaging.context, HostOf(messaging, part), request()).await {
             Some(Response::Failed(StoreError::Unavailable | StoreError::Deleted)) => Ok(None),
             response => Ok(response),
         };

@@ -1,7 +1,7 @@
 //! Hands the queues of a partition over to another shard of this node, or to the next leader in a planned change.
 //!
-//! The hosts follow the metadata, and the consumers resume at the target as they do after a failover. Only two things
-//! would not survive that: a forward in flight would be repeated, and the MQTT fences are only in memory.
+//! The hosts follow the metadata, and the consumers resume at the next one. Forwards in flight are finished first, because
+//! it would repeat them. Within a node, the MQTT fences and the [live state](super::suspension) of the hosts move too.
 
 use std::rc::Rc;
 
@@ -12,6 +12,7 @@ use reactor::injected_bugs::{InjectedBug, is_injected};
 
 use super::queue::Host;
 use super::registry;
+use super::suspension::Pause;
 use crate::Messaging;
 use crate::limits::{HANDOVER_POLL_INTERVAL, HANDOVER_TIMEOUT, MOVE_PREPARE_TIMEOUT};
 use crate::publish::fences::FenceChange;
@@ -21,6 +22,12 @@ use crate::topology::QueuePart;
 /// Keeps the queues of a partition from forwarding further messages, until it is dropped.
 #[derive(Default)]
 pub struct HeldForwards(Vec<Rc<dyn Store>>);
+
+/// Keeps the queues of a partition from delivering further messages, until it is dropped.
+#[derive(Default)]
+pub struct PausedHosts {
+    _pauses: Vec<Pause>,
+}
 
 /// The MQTT fences that the source has known, for a partition with queues.
 #[derive(Default)]
@@ -47,6 +54,22 @@ pub async fn prepare(messaging: &Rc<Messaging>, id: PartitionId) -> Option<HeldF
     };
     reactor::timeout(MOVE_PREPARE_TIMEOUT, finished).await.ok()??;
     Some(held)
+}
+
+/// Stops the deliveries of a partition's queues, and waits until those in flight have reached their gateways. Call this
+/// directly before the move is committed.
+///
+/// Returns `None` if that takes more than one second. The call is cancel-safe.
+pub async fn pause(messaging: &Messaging, id: PartitionId) -> Option<PausedHosts> {
+    let mut hosts: Vec<_> =
+        parts_of(messaging, id).into_iter().filter_map(|part| messaging.hosts.running(part)).collect();
+    // The consumers of a stream only need their offsets. Delay queues and rules have none.
+    hosts.retain(|host| {
+        let queue = host.queue();
+        !queue.is_delay_queue && queue.rule.is_none() && host.store().is_some_and(|it| it.recoverable().is_some())
+    });
+    let pauses = reactor::timeout(MOVE_PREPARE_TIMEOUT, join_all(hosts.iter().map(|host| host.pause()))).await;
+    Some(PausedHosts { _pauses: pauses.ok()?.into_iter().collect::<Option<_>>()? })
 }
 
 /// Starts to prepare the queues of a partition for a planned leader change, so that its next leader repeats no forward.

@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use broker_config::ids::ShardAddress;
 use broker_features::queue::stall::{Activity, Stall};
 use broker_metadata::messaging::arguments::PIPELINES;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueType};
@@ -23,11 +24,12 @@ use super::lifetime::{Lifetime, after_ms};
 use super::roster::{Gateway, Roster, RosterTracker, SoleConsumer};
 use super::schedule::{Schedule, Sharing};
 use super::session::{Responder, Session};
+use super::suspension::{PauseRequest, SuspendedHost};
 use super::{ConsumerStatus, QueueStatus};
 use crate::Messaging;
 use crate::consume::protocol::{Annotated, Credit, Event, Identity, Settled, Subscribe, SubscriptionId};
 use crate::limits::{ORPHAN_CHECK_INTERVAL_MS, SOLE_CONSUMER_LEASE};
-use crate::store::{HolderId, Settlement, Store, StoreError, StoredMessage};
+use crate::store::{HolderId, Settlement, Store, StoreCounters, StoreError, StoredMessage};
 use crate::topology::{HostTerm, QueuePart};
 
 /// One part of a queue on this shard, for one term and one store.
@@ -48,6 +50,11 @@ pub(super) struct Host {
     /// Notified when the host has loaded or closed.
     phase_changed: Notify,
     has_demand: Cell<bool>,
+    pub(super) pause_request: Cell<Option<PauseRequest>>,
+    /// Whether the host is paused for a move, and has no delivery in flight.
+    pub(super) is_paused: Cell<bool>,
+    /// The counters of the store when it was opened, which an earlier host on this node has counted.
+    pub(super) inherited_counters: Cell<StoreCounters>,
     pub(super) capacity: Cell<Capacity>,
     pub(super) head_timestamp: Cell<Option<HeadTimestamp>>,
     /// The highest value of each of the store's counters that the metrics have seen.
@@ -91,6 +98,7 @@ pub(super) struct State {
 
 /// The part of a gateway's resumption that waits for the store.
 pub(super) struct Resumption {
+    pub(super) gateway: ShardAddress,
     /// The leader epoch to whose log the offsets refer.
     pub(super) epoch: i32,
     pub(super) settlements: Vec<Settled>,
@@ -116,8 +124,8 @@ pub(super) struct Subscriber {
     /// Its settlements since the last search for stuck consumers.
     pub(super) settled: Activity,
     pub(super) stall: Stall,
-    subscribed_at: Instant,
-    acknowledged_at: Option<Instant>,
+    pub(super) subscribed_at: Instant,
+    pub(super) acknowledged_at: Option<Instant>,
 }
 
 impl Subscriber {
@@ -201,6 +209,9 @@ impl Host {
             closed: Cell::new(None),
             phase_changed: Notify::new(),
             has_demand: Cell::new(false),
+            pause_request: Cell::new(None),
+            is_paused: Cell::new(false),
+            inherited_counters: Cell::default(),
             capacity: Cell::new(Capacity::new(reactor::now())),
             head_timestamp: Cell::new(None),
             reported_events: Cell::default(),
@@ -230,6 +241,8 @@ impl Host {
     /// Takes ownership of a store that is yet to be recovered. Fails, and closes it, if the host has closed.
     pub(super) fn set_store(&self, store: &Rc<dyn Store>) -> Result<(), StoreError> {
         assert!(self.store.set(Rc::clone(store)).is_ok(), "a host loads one store");
+        self.inherited_counters.set(store.counters());
+        super::metrics::take_increase(self, store.counters());
         self.closed.get().inspect(|_| store.close()).map_or(Ok(()), Err)
     }
 
@@ -272,6 +285,9 @@ impl Host {
             return;
         }
         self.closed.set(Some(reason));
+        self.pause_request.take();
+        let is_moving = self.is_paused.get() && reason == StoreError::Unavailable;
+        let suspended = is_moving.then(|| SuspendedHost::take_from(self));
         let (subscribers, jobs) = {
             let mut state = self.state.borrow_mut();
             state.new_drains.clear();
@@ -285,7 +301,10 @@ impl Host {
         if let Some(store) = self.store.get() {
             let depth = store.depth();
             self.final_messages.set(depth.ready + depth.unacknowledged + depth.dead_letters_waiting);
-            store.close();
+            match store.recoverable().zip(suspended) {
+                Some((stored, suspended)) => stored.suspend(suspended),
+                None => store.close(),
+            }
         }
         self.phase_changed.notify_all();
         self.wake.notify_one();
@@ -421,6 +440,13 @@ impl Host {
         }
     }
 
+    /// Tells a store that has not started yet whether consumers are waiting.
+    pub(super) fn report_demand(&self, store: &dyn Store) {
+        self.has_demand.set(self.state.borrow().schedule.has_demand());
+        store.set_has_demand(self.has_demand.get());
+        store.set_credit(self.state.borrow().schedule.credit());
+    }
+
     pub(super) fn update_demand(&self) {
         if let Some(store) = self.store.get() {
             store.set_credit(self.state.borrow().schedule.credit());
@@ -509,7 +535,10 @@ impl State {
         subscriber.held += count;
         if let Some(timeout_ms) = self.queue.settings.consumer_timeout_ms.or(self.default_timeout_ms) {
             let deadline = after_ms(reactor::now(), timeout_ms);
-            subscriber.deadlines.extend(offsets.map(|offset| (offset, deadline)));
+            for offset in offsets {
+                // A delivery keeps its deadline in a move.
+                subscriber.deadlines.entry(offset).or_insert(deadline);
+            }
             self.timeout_check = Some(self.timeout_check.map_or(deadline, |check| check.min(deadline)));
         }
     }

@@ -1,12 +1,14 @@
 //! Takes over the consumers of the previous host, before anything is delivered, expired or dropped.
 //!
-//! A planned move and a crash take the same steps, and need nothing from the previous host:
+//! A planned leader change and a crash take the same steps, and need nothing from the previous host:
 //!
 //! 1. The host *recalls* each gateway in the stored [`Roster`], until it has resumed, is fenced or times out.
 //! 2. It applies the settlements of the gateways again, and locks the messages that their subscriptions hold.
 //! 3. If a gateway is missing, its deliveries are unknown, so every message in the queue counts as redelivered. A JMS
 //!    queue relies on its stored deliveries instead. If the gateway may still have the sole consumer, the other
 //!    consumers wait until that consumer's lease has expired.
+//!
+//! After a move between shards, the state of the [suspended](super::suspension) host replaces step 2.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -19,9 +21,9 @@ use broker_server::rpc::{self, Message as _};
 use futures_util::future::{Either, join, select};
 use tracing::info;
 
-use super::Request;
 use super::queue::{Host, Resumption, Subscriber, holder_arguments};
 use super::roster::{Gateway, Roster};
+use super::{Request, SuspendedHost};
 use crate::Messaging;
 use crate::consume::protocol::{Event, Recall, Recalled, Settled};
 use crate::consume::retry::Backoff;
@@ -76,8 +78,9 @@ pub(super) async fn recover(messaging: &Messaging, host: &Host, store: &dyn Stor
         Either::Right(_) => return Err(StoreError::Unavailable),
     };
     let resumptions = host.state.borrow_mut().resumptions.take().unwrap_or_default();
+    let mut predecessor = stored.take_predecessor();
     if !resumptions.is_empty() {
-        restore(host, store, stored, &roster, resumptions).await?;
+        restore(host, store, stored, &roster, resumptions, predecessor.as_deref_mut()).await?;
     }
 
     let mut state = host.state.borrow_mut();
@@ -111,6 +114,9 @@ pub(super) async fn recover(messaging: &Messaging, host: &Host, store: &dyn Stor
         state.roster.mark_changed();
     }
     drop(state);
+    if let Some(predecessor) = predecessor {
+        predecessor.finish(host, store);
+    }
     host.save_roster(store);
     Ok(())
 }
@@ -150,18 +156,25 @@ async fn restore(
     stored: &dyn Recoverable,
     roster: &Roster,
     mut resumptions: Vec<Resumption>,
+    mut predecessor: Option<&mut SuspendedHost>,
 ) -> Result<(), StoreError> {
     let mut settlements = Vec::new();
     for resumption in &mut resumptions {
         let end = stored.epoch_end(resumption.epoch);
-        let intact = |it: Settled| (it.offsets.start..it.offsets.end.min(end), host.effect_of(it.settlement));
-        settlements.extend(resumption.settlements.drain(..).map(intact));
         for annotated in resumption.annotations.drain(..).filter(|it| it.offset < end) {
             stored.replay_annotations(annotated.offset, &annotated.annotations);
             reactor::yield_if_needed().await;
         }
+        if let Some(predecessor) = &predecessor {
+            predecessor.settle_missed(host, store, stored, resumption).await;
+            continue;
+        }
+        let intact = |it: Settled| (it.offsets.start..it.offsets.end.min(end), host.effect_of(it.settlement));
+        settlements.extend(resumption.settlements.drain(..).map(intact));
     }
-    stored.replay(settlements).await?;
+    if predecessor.is_none() {
+        stored.replay(settlements).await?;
+    }
 
     let ranks: BTreeMap<_, _> = roster
         .sole_consumers
@@ -180,8 +193,10 @@ async fn restore(
                 (rank, has_role && roster.gateways.contains(&subscriber.gateway()), arguments)
             };
             let is_intact = held.iter().all(|offsets| offsets.end <= stored.epoch_end(epoch));
+            let has_moved = (predecessor.as_deref_mut())
+                .is_some_and(|it| it.take_over(&mut host.state.borrow_mut(), stored, holder, &held));
             // A revoked subscription takes its messages too, so that they return as redelivered.
-            if stored.restore_holder(holder, &arguments, &held).await? && is_intact && is_listed {
+            if (has_moved || stored.restore_holder(holder, &arguments, &held).await?) && is_intact && is_listed {
                 host.state.borrow_mut().schedule.set_selecting(holder, store.is_selecting(holder));
                 accept(host, holder, rank, held);
             } else {

@@ -124,6 +124,19 @@ impl Schedule {
         ids
     }
 
+    /// Returns the consumers with credit, in the order of their next turns.
+    pub(super) fn line(&self) -> Vec<HolderId> {
+        self.line.values().copied().collect()
+    }
+
+    /// Moves a consumer to the end of its priority.
+    pub(super) fn move_to_back(&mut self, id: HolderId) {
+        if let Some(place) = self.members.get_mut(&id).and_then(|member| member.place.take()) {
+            self.line.remove(&place);
+        }
+        self.update_place(id);
+    }
+
     /// Returns whether a consumer is active, or about to take over from the active one.
     pub(super) fn is_elected(&self, id: HolderId) -> bool {
         self.is_active(id) || self.preferred == Some(id)
@@ -279,10 +292,7 @@ impl Schedule {
         member.messages = member.messages.saturating_sub(messages);
         member.bytes -= bytes as i64;
         member.unsettled += u64::from(messages);
-        if let Some(place) = member.place.take() {
-            self.line.remove(&place);
-        }
-        self.update_place(id);
+        self.move_to_back(id);
     }
 
     pub(super) fn settled(&mut self, id: HolderId, count: u64) {

@@ -170,6 +170,7 @@ impl Session {
             holders.push((holder, held));
         }
         state.resumptions.get_or_insert_default().push(Resumption {
+            gateway: self.endpoint.peer,
             epoch,
             settlements,
             annotations,

@@ -92,20 +92,37 @@ pub async fn queues(
     queues: &[Arc<QueueDefinition>],
 ) -> Gathered<Vec<Option<QueueReport>>> {
     let topology = messaging.topology();
-    let mut by_host: BTreeMap<ShardAddress, Vec<_>> = BTreeMap::new();
-    yielding::for_each(queues.iter().flat_map(|queue| topology.parts_of(queue)), |part| {
-        if let Some(host) = topology.host_of(part) {
-            by_host.entry(host.address).or_default().push(part);
+    let mut wanted: Vec<_> = yielding::collect(queues.iter().flat_map(|queue| topology.parts_of(queue))).await;
+    let (mut reports, deadline) = (BTreeMap::new(), reactor::now() + limits::REPORT_TIMEOUT);
+    let missing_nodes = loop {
+        let asked = messaging.topology();
+        let mut by_host: BTreeMap<ShardAddress, Vec<_>> = BTreeMap::new();
+        yielding::for_each(wanted.iter().copied(), |part| {
+            if let Some(host) = asked.host_of(part) {
+                by_host.entry(host.address).or_default().push(part);
+            }
+        })
+        .await;
+        let requests = by_host.into_iter().map(|(host, parts)| (host, Request::Queues(parts)));
+        let Gathered { found, missing_nodes } = call_each(messaging, requests).await;
+        for response in found {
+            let Response::Queues(parts) = response else { continue };
+            yielding::for_each(parts, |(part, report)| drop(reports.insert(part, report))).await;
         }
-    })
-    .await;
-    let requests = by_host.into_iter().map(|(host, parts)| (host, Request::Queues(parts)));
-    let mut reports = BTreeMap::new();
-    let Gathered { found, missing_nodes } = call_each(messaging, requests).await;
-    for response in found {
-        let Response::Queues(parts) = response else { continue };
-        yielding::for_each(parts, |(part, report)| drop(reports.insert(part, report))).await;
-    }
+        wanted = yielding::collect(wanted.into_iter().filter(|part| !reports.contains_key(part))).await;
+        if wanted.is_empty() || reactor::now() >= deadline {
+            break missing_nodes;
+        }
+        // The parts that have just moved are asked again. Their host may have learned of that first.
+        let newer = messaging.context.shard.wait_for_image(asked.image.version() + 1);
+        let _ = reactor::timeout(limits::MOVE_NOTICE_TIMEOUT, newer).await;
+        let current = messaging.topology();
+        let moved = wanted.into_iter().filter(|part| current.host_of(*part) != asked.host_of(*part));
+        wanted = yielding::collect(moved).await;
+        if wanted.is_empty() {
+            break missing_nodes;
+        }
+    };
     let sum_parts = |queue: &Arc<QueueDefinition>| {
         let mut parts = topology.parts_of(queue).map(|part| reports.remove(&part));
         let first = parts.next()??;

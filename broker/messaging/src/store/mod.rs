@@ -19,6 +19,7 @@ use std::sync::Arc;
 pub(crate) use annotations::AnnotationError;
 use broker_metadata::messaging::arguments::PIPELINES;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage, QueueType};
+use broker_queue::RangeSet;
 use broker_shard::partition::Partition;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
@@ -30,6 +31,7 @@ pub(crate) use selection::parse_selector;
 use wire::amqp::{Exception, Table, Value};
 use wire::kafka::ErrorCode;
 
+use crate::host::SuspendedHost;
 use crate::{Message, Messaging};
 
 /// Identifies something that takes messages from one store: a consumer, or a channel's `basic.get` calls.
@@ -60,6 +62,11 @@ impl Settlement {
     /// Returns whether the message leaves its queue.
     pub(crate) fn is_final(self) -> bool {
         matches!(self, Self::Acknowledge | Self::Reject)
+    }
+
+    /// Returns whether the next host must learn of it after a failover. The others only matter after a move.
+    pub(crate) fn needs_commit(self) -> bool {
+        !matches!(self, Self::Undelivered | Self::Release | Self::Retry)
     }
 }
 
@@ -125,7 +132,7 @@ impl AddAssign for PagedOut {
     }
 }
 
-/// The number of messages that each event has affected since a store was opened.
+/// The number of messages that each event has affected since the leader of a queue last changed.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct StoreCounters {
     pub published: u64,
@@ -135,6 +142,20 @@ pub struct StoreCounters {
     pub dead_lettered: u64,
     /// Messages that were rejected, expired or pushed out without a dead-letter exchange.
     pub dropped: u64,
+}
+
+impl StoreCounters {
+    /// Returns the increase since an earlier value.
+    pub(crate) fn since(self, earlier: Self) -> Self {
+        Self {
+            published: self.published.saturating_sub(earlier.published),
+            delivered: self.delivered.saturating_sub(earlier.delivered),
+            redelivered: self.redelivered.saturating_sub(earlier.redelivered),
+            acknowledged: self.acknowledged.saturating_sub(earlier.acknowledged),
+            dead_lettered: self.dead_lettered.saturating_sub(earlier.dead_lettered),
+            dropped: self.dropped.saturating_sub(earlier.dropped),
+        }
+    }
 }
 
 /// The reason why a store cannot serve a request.
@@ -353,6 +374,21 @@ pub(crate) trait Recoverable {
         arguments: &'a Table,
         held: &'a [Range<i64>],
     ) -> StoreFuture<'a, bool>;
+
+    /// Tells the store whether its host serves no consumer because it is about to move. No length limit acts meanwhile.
+    fn set_paused(&self, is_paused: bool);
+
+    /// Closes the store, but leaves its holders with their messages to the next one, together with the state of its host.
+    fn suspend(&self, host: SuspendedHost);
+
+    /// Returns the host that has suspended the previous store, if one has. This store then has all of its holders.
+    fn take_predecessor(&self) -> Option<Box<SuspendedHost>>;
+
+    /// Returns the offsets of a holder's messages.
+    fn held_by(&self, holder: HolderId) -> RangeSet;
+
+    /// Gives a holder of the previous store the ID by which this host knows it.
+    fn rename_holder(&self, old: HolderId, new: HolderId);
 }
 
 /// Opens the store of a queue part that this shard hosts, and waits until its state is loaded.

@@ -137,6 +137,13 @@ pub(super) struct Selections {
     steps: Cell<u64>,
 }
 
+/// The contents of [`Selections`] between two stores.
+pub(super) struct ReleasedSelections {
+    /// Each search, with the text of its selector and its holders.
+    searches: Vec<(String, Search, Vec<HolderId>)>,
+    counting: BTreeSet<HolderId>,
+}
+
 /// The search of all holders with the same selector.
 pub(super) struct SharedSearch {
     pub(super) search: RefCell<Search>,
@@ -314,14 +321,9 @@ impl Selections {
     pub(super) fn add(&self, holder: HolderId, arguments: &Table) -> Result<(), Exception> {
         if let Some((text, selector)) = parse_selector(arguments)? {
             let mut searches = self.searches.borrow_mut();
-            let shared = searches.entry(text.into()).or_insert_with_key(|text| {
-                Rc::new(SharedSearch {
-                    search: RefCell::new(Search::new(Some(selector))),
-                    text: Rc::clone(text),
-                    holders: Cell::new(0),
-                    memory: RefCell::new(self.pool.empty_charge(&Owner::BROKER)),
-                })
-            });
+            let shared = searches
+                .entry(text.into())
+                .or_insert_with_key(|text| self.share(Rc::clone(text), Search::new(Some(selector))));
             shared.holders.set(shared.holders.get() + 1);
             shared.update_charge();
             self.idle.borrow_mut().retain(|(idle, _)| *idle != shared.text);
@@ -338,9 +340,57 @@ impl Selections {
         self.counting.borrow_mut().remove(&holder);
         let Some(shared) = self.holders.borrow_mut().remove(&holder) else { return };
         shared.holders.set(shared.holders.get() - 1);
-        if shared.holders.get() > 0 {
-            return;
+        if shared.holders.get() == 0 {
+            self.retire(&shared);
         }
+    }
+
+    /// Changes the ID of a holder.
+    pub(super) fn rename(&self, old: HolderId, new: HolderId) {
+        let (mut holders, mut counting) = (self.holders.borrow_mut(), self.counting.borrow_mut());
+        if let Some(shared) = holders.remove(&old) {
+            holders.insert(new, shared);
+        }
+        if counting.remove(&old) {
+            counting.insert(new);
+        }
+    }
+
+    /// Removes and returns all holders and searches.
+    pub(super) fn release(&self) -> ReleasedSelections {
+        let mut holders = BTreeMap::<Rc<str>, Vec<HolderId>>::new();
+        for (holder, shared) in self.holders.take() {
+            holders.entry(Rc::clone(&shared.text)).or_default().push(holder);
+        }
+        self.idle.take();
+        let searches = self.searches.take().into_iter().map(|(text, shared)| {
+            (text.to_string(), shared.search.take(), holders.remove(&text).unwrap_or_default())
+        });
+        ReleasedSelections { searches: searches.collect(), counting: self.counting.take() }
+    }
+
+    /// Adds the holders and searches of the previous store.
+    pub(super) fn adopt(self: &Rc<Self>, released: ReleasedSelections) {
+        self.counting.replace(released.counting);
+        for (text, search, holders) in released.searches {
+            let shared = self.share(text.into(), search);
+            shared.holders.set(holders.len());
+            shared.update_charge();
+            self.searches.borrow_mut().insert(Rc::clone(&shared.text), Rc::clone(&shared));
+            if holders.is_empty() {
+                self.retire(&shared);
+            }
+            self.holders.borrow_mut().extend(holders.into_iter().map(|holder| (holder, Rc::clone(&shared))));
+        }
+    }
+
+    fn share(&self, text: Rc<str>, search: Search) -> Rc<SharedSearch> {
+        let memory = RefCell::new(self.pool.empty_charge(&Owner::BROKER));
+        Rc::new(SharedSearch { search: RefCell::new(search), text, holders: Cell::new(0), memory })
+    }
+
+    /// Drops a search without holders, now or after its idle lifetime.
+    fn retire(self: &Rc<Self>, shared: &SharedSearch) {
         if shared.search.borrow().examined <= RECORDS_PER_STEP as u64 || !self.has_spare_memory() {
             self.searches.borrow_mut().remove(&shared.text);
             return;

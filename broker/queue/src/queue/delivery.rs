@@ -1,7 +1,7 @@
 //! Chooses the records for a consumer and locks them.
 
 use std::ops::Range;
-use std::rc::Rc;
+use std::sync::Arc;
 
 use reactor::injected_bugs::{InjectedBug, is_injected};
 
@@ -56,7 +56,7 @@ pub struct AcquiredRange {
 /// [`DeliveryOrder::Quorum`].
 #[derive(Debug)]
 pub struct Acquisition {
-    consumer: Rc<str>,
+    consumer: Arc<str>,
     records_left: u64,
     completes_batches: bool,
     source: Option<Source>,
@@ -75,7 +75,7 @@ pub(super) enum Source {
 }
 
 impl Acquisition {
-    pub(super) fn new(consumer: Rc<str>, records_left: u64, completes_batches: bool) -> Self {
+    pub(super) fn new(consumer: Arc<str>, records_left: u64, completes_batches: bool) -> Self {
         Self {
             consumer,
             records_left,
@@ -107,7 +107,7 @@ impl Queue {
         completes_batches: bool,
         now_ms: i64,
     ) -> Acquisition {
-        let consumer: Rc<str> = consumer.into();
+        let consumer: Arc<str> = consumer.into();
         let holds = &self.holds;
         self.isolation.end_drain_if_done(!self.suspects.is_empty(), |drained| !holds.holds_records(drained));
         if self.should_drain(&consumer) {
@@ -360,7 +360,7 @@ impl Queue {
         let count_max =
             if self.policy.order == DeliveryOrder::Quorum { u16::MAX } else { self.policy.delivery_limit };
         let deliveries = old.deliveries.saturating_add(1).min(count_max);
-        let holder = Some(Rc::clone(&acquisition.consumer));
+        let holder = Some(Arc::clone(&acquisition.consumer));
         self.counters.delivered += length(&range);
         self.counters.redelivered += if deliveries > 1 { length(&range) } else { 0 };
         let duration_ms = acquisition.lock_duration_ms.unwrap_or(self.policy.lock_duration_ms);

@@ -6,7 +6,7 @@
 //! owner as soon as it can be delivered.
 
 use std::ops::Range;
-use std::rc::Rc;
+use std::sync::Arc;
 
 use super::delivery::Horizon;
 use super::{Entry, Queue, State};
@@ -27,13 +27,13 @@ pub enum Claim {
 
 impl Queue {
     /// Sets whether a consumer must finish each record of a group before it gets the next.
-    pub fn set_serial(&mut self, consumer: &Rc<str>, is_serial: bool) {
+    pub fn set_serial(&mut self, consumer: &Arc<str>, is_serial: bool) {
         self.keys.set_serial(consumer, is_serial);
     }
 
     /// Decides whether a consumer may acquire a record of the group `key`, which a step or a search has just named.
     /// Each such record must be claimed directly before it is acquired.
-    pub fn claim(&mut self, consumer: &Rc<str>, offset: i64, key: u64, may_block: bool) -> Claim {
+    pub fn claim(&mut self, consumer: &Arc<str>, offset: i64, key: u64, may_block: bool) -> Claim {
         assert!(self.policy.order != DeliveryOrder::Key, "key order learns its keys by scanning");
         let is_granted = self.keys.admits(consumer, offset, key);
         if !is_granted && !may_block && self.keys.key_of(offset).is_none() {
@@ -54,17 +54,17 @@ impl Queue {
     }
 
     /// Reports that the selector of a consumer does not match a record, so that it is not offered again.
-    pub fn decline(&mut self, consumer: &Rc<str>, offset: i64) {
+    pub fn decline(&mut self, consumer: &Arc<str>, offset: i64) {
         self.keys.decline(consumer, offset);
     }
 
     /// Returns whether a record is blocked for all consumers but this one.
-    pub fn has_offer(&self, consumer: &Rc<str>) -> bool {
+    pub fn has_offer(&self, consumer: &Arc<str>) -> bool {
         self.keys.offer_for(consumer).is_some()
     }
 
     /// Makes the oldest record that is offered to a consumer available, so that its next step can find it.
-    pub fn take_offer(&mut self, consumer: &Rc<str>) {
+    pub fn take_offer(&mut self, consumer: &Arc<str>) {
         if let Some(offset) = self.keys.offer_for(consumer) {
             self.unblock(offset);
         }

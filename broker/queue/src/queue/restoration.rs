@@ -4,7 +4,7 @@
 //! order to find them.
 
 use std::ops::Range;
-use std::rc::Rc;
+use std::sync::Arc;
 
 use super::{Entry, Queue, State};
 use crate::range_map::ALL;
@@ -38,13 +38,13 @@ impl Queue {
     /// may be later than the previous owner's.
     ///
     /// Returns `false` if any of the records is locked already, or is not scanned yet.
-    pub fn restore_lock(&mut self, consumer: &Rc<str>, offsets: Range<i64>, now_ms: i64) -> bool {
+    pub fn restore_lock(&mut self, consumer: &Arc<str>, offsets: Range<i64>, now_ms: i64) -> bool {
         let mut is_complete = offsets.end <= self.end;
         self.track_skipped(offsets.clone());
         self.for_each_range(offsets, |queue, range, old| match old.state {
             State::Available | State::Blocked | State::Backoff => {
                 let duration_ms = queue.policy.lock_duration_ms;
-                let hold = queue.holds.add(range.clone(), Some(Rc::clone(consumer)), now_ms, duration_ms);
+                let hold = queue.holds.add(range.clone(), Some(Arc::clone(consumer)), now_ms, duration_ms);
                 let (deliveries, returns) = if queue.policy.counts_only_failures {
                     // A running delivery is stored as an uncounted one.
                     (old.deliveries.saturating_add(1), old.returns.saturating_sub(1))

@@ -6,7 +6,7 @@
 //! blocked records of message groups, which a [claim](Queue::claim) keeps from consumers.
 
 use std::ops::Range;
-use std::rc::Rc;
+use std::sync::Arc;
 
 use super::delivery::Acquisition;
 use super::{Entry, Queue, State};
@@ -64,12 +64,12 @@ impl Queue {
     }
 
     /// Locks a record that [`Self::first_ready_from`] has just returned.
-    pub fn acquire_at(&mut self, consumer: &Rc<str>, offset: i64, now_ms: i64) {
+    pub fn acquire_at(&mut self, consumer: &Arc<str>, offset: i64, now_ms: i64) {
         self.track(offset);
         let Some(entry) = self.records.get(offset).filter(|entry| entry.state == State::Available) else {
             unreachable!("the record at offset {offset} is not ready")
         };
-        self.lock(&mut Acquisition::new(Rc::clone(consumer), 1, false), offset..offset + 1, entry, now_ms);
+        self.lock(&mut Acquisition::new(Arc::clone(consumer), 1, false), offset..offset + 1, entry, now_ms);
     }
 
     /// Finishes an offset that [`Self::first_ready_from`] has just returned, because the log has no record for it.

@@ -141,7 +141,7 @@ impl Queue {
 
     /// Makes [`Self::take_ended_backoffs`] return the records whose backoff ends from now on.
     pub fn watch_backoffs(&mut self) {
-        self.ended_backoffs = Some(Vec::new());
+        self.ended_backoffs.get_or_insert_default();
     }
 
     /// Returns whether [`Self::take_ended_backoffs`] would return any offsets.

@@ -1,6 +1,6 @@
 //! Message groups, driven as the store of an AMQP queue drives them.
 
-use std::rc::Rc;
+use std::sync::Arc;
 
 use super::Harness;
 use crate::limits::BLOCKED_RECORDS_MAX;
@@ -47,7 +47,7 @@ impl Harness {
     }
 
     /// Returns whether a consumer may acquire a record.
-    pub(super) fn claim(&mut self, consumer: &Rc<str>, offset: i64) -> bool {
+    pub(super) fn claim(&mut self, consumer: &Arc<str>, offset: i64) -> bool {
         self.record(offset)
             .key
             .is_none_or(|key| self.queue.claim(consumer, offset, key, true) == Claim::Granted)
@@ -55,7 +55,7 @@ impl Harness {
 
     /// Acquires the next record that the groups allow.
     pub(super) fn take(&mut self, consumer: &str) -> Option<i64> {
-        let (name, horizon) = (Rc::from(consumer), self.horizon());
+        let (name, horizon) = (Arc::from(consumer), self.horizon());
         let mut acquisition = self.queue.begin(consumer, 1, false, self.now_ms);
         loop {
             self.queue.take_offer(&name);
@@ -128,7 +128,7 @@ fn owner_drains_a_group_that_fills_the_limit_of_blocked_records() {
 
 #[test]
 fn declined_record_is_not_offered_again() {
-    let (mut h, owner) = (grouped([1, 1]), Rc::from("a"));
+    let (mut h, owner) = (grouped([1, 1]), Arc::from("a"));
     assert_eq!((h.take("a"), h.take("b"), h.queue.has_offer(&owner)), (Some(0), None, true));
     h.queue.take_offer(&owner);
     h.queue.decline(&owner, 1);

@@ -1,7 +1,7 @@
 //! Runs random operations and failovers, and checks the guarantees against an independent model.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
+use std::sync::Arc;
 
 use fastrand::Rng;
 
@@ -134,7 +134,7 @@ fn search(h: &mut Harness, consumer: Option<&str>) -> Option<i64> {
         let mut from = 0;
         while let Some(offset) = h.queue.first_ready_from(level, from) {
             from = offset + 1;
-            match consumer.map(Rc::from) {
+            match consumer.map(Arc::from) {
                 Some(name) if h.claim(&name, offset) => {
                     h.queue.acquire_at(&name, offset, h.now_ms);
                     return Some(offset);
@@ -238,7 +238,7 @@ fn run_groups(seed: u64) {
                 commit(h, model, false);
                 h.fail_over();
                 for (offset, holder) in &model.holders {
-                    h.queue.restore_lock(&Rc::from(*holder), *offset..offset + 1, h.now_ms);
+                    h.queue.restore_lock(&Arc::from(*holder), *offset..offset + 1, h.now_ms);
                 }
                 h.restore_groups();
             }

@@ -91,15 +91,36 @@ pub async fn call_until<R: Request>(
 
 /// Makes one [`call`] to the leader of `target`. Also returns `None` if there is no leader, and as soon as the leader
 /// or its epoch changes, because a paused leader never responds.
-pub async fn call_leader<R: Request>(
+pub fn call_leader<R: Request>(
+    context: &Rc<Context>,
+    target: impl HasLeader,
+    request: R,
+) -> impl Future<Output = Option<R::Response>> {
+    call_leader_while(context, target, request, |called, current| called == current)
+}
+
+/// Like [`call_leader`], but keeps waiting if the leader only moves to another shard of its node. This is for requests
+/// whose repetition would have another result.
+pub async fn call_leader_node<R: Request>(
     context: &Rc<Context>,
     target: impl HasLeader,
     request: R,
 ) -> Option<R::Response> {
+    let is_same =
+        |called: Leader, current: Leader| called.address.node == current.address.node && called.epoch == current.epoch;
+    call_leader_while(context, target, request, is_same).await
+}
+
+async fn call_leader_while<R: Request>(
+    context: &Rc<Context>,
+    target: impl HasLeader,
+    request: R,
+    is_same: fn(Leader, Leader) -> bool,
+) -> Option<R::Response> {
     target.settled(context).await;
     let leader = target.leader(context)?;
     let replaced = async {
-        while target.leader(context) == Some(leader) {
+        while target.leader(context).is_some_and(|current| is_same(leader, current)) {
             target.changed(context).await;
         }
     };

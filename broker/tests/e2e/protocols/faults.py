@@ -14,23 +14,19 @@ The run also fails if few moves complete. Runs below 30 minutes report growth wi
 caches need time to settle.
 """
 
-import collections
 import itertools
-import random
-import subprocess
 import time
 
 from testkit.adapters import LISTENERS
-from testkit.environment import log
 from testkit.network import Network
 from testkit.ports import free_port
 from testkit.relay import in_background
 
+from mover import Mover
 from scenario import Scenario, table
 
 FAULTS = ("kill", "pause", "isolate", "restart", "cut a link of")
 SURVIVOR = 1
-MOVE_SECONDS = 1
 # The share of the planned moves that must complete. Faults and elections prevent the others.
 MOVES_COMPLETED_MIN = 0.2
 
@@ -39,7 +35,7 @@ class Faults(Scenario):
     def __init__(self, options):
         super().__init__(options, protocols=[it for it in LISTENERS if it != "ROCKETMQ"])
         self.network, self.levels = Network(self.broker.nodes), []
-        self.moves, self.is_moving = collections.Counter(), True
+        self.mover = Mover(self.broker, options.seed)
         proxies = {number: free_port() for number in self.nodes}
         for number, node in self.nodes.items():
             self.network.add_proxy(node, proxies[number])
@@ -52,7 +48,7 @@ class Faults(Scenario):
         in_background(self.sample)
         self.start_first_flows()
         self.heal()
-        in_background(self.move_replicas)
+        in_background(self.mover.run, self.mover.move_replica)
         for number, node in self.nodes.items():
             self.wait_until(minutes * number / 24)
             self.note(f"restart node {number}")
@@ -70,26 +66,9 @@ class Faults(Scenario):
             if self.minute >= minutes:
                 break
         self.levels = list(self.resources.levels(SURVIVOR, self.minute * 0.6, self.minute))
-        if self.moves["completed"] < MOVES_COMPLETED_MIN * self.minute * 60 / MOVE_SECONDS:
-            self.failures.append(f"too few moves have completed: {dict(self.moves)}")
+        self.failures += self.mover.shortfall(self.minute, MOVES_COMPLETED_MIN)
         if minutes >= 30:
             self.failures += [f"{title} does not level off" for title, *_, is_level in self.levels if not is_level]
-
-    def move_replicas(self):
-        choices = random.Random(self.options.seed)
-        while self.is_moving:
-            next_move = time.monotonic() + MOVE_SECONDS
-            try:
-                topic = choices.choice(self.broker.json("topic", "list"))["topic"]
-                source = choices.choice(self.broker.json("topic", "shards", topic)["shards"])
-                replica = "--node", source["node"], "--partition", choices.choice(source["partitions"])
-                target = (source["shard"] + 1) % source["node_shards"]
-                self.broker.cli("topic", "move", topic, *replica, "--shard", target)
-                self.moves["completed"] += 1
-            except (AssertionError, subprocess.TimeoutExpired) as error:
-                self.moves["failed"] += 1
-                log(f"  a move has failed: {str(error).strip():.300}")
-            time.sleep(max(0, next_move - time.monotonic()))
 
     def inject(self, fault, spares_survivor):
         spared = SURVIVOR if spares_survivor and fault in ("kill", "restart") else None
@@ -115,12 +94,11 @@ class Faults(Scenario):
         super().heal()
 
     def drain(self):
-        self.is_moving = False
+        self.mover.is_stopping = True
         super().drain()
 
     def findings(self):
-        completed, failed = self.moves["completed"], self.moves["failed"]
         return [
-            f"{completed:,} replicas moved to another shard, and {failed:,} attempts failed.",
+            self.mover.summary(),
             table((f"Median of node {SURVIVOR}", "Fourth fifth of the run", "Last fifth", "Level"), *self.levels),
         ]

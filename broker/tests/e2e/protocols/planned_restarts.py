@@ -44,6 +44,18 @@ class PlannedRestarts(Scenario):
 
     def run(self):
         gateway, *others = self.random.sample(list(self.nodes), len(self.nodes))
+        self.start_flows(gateway)
+        for count, number in enumerate(itertools.cycle(others), 1):
+            self.retry("cluster", "may-stop", number)
+            self.note(f"restart node {number}")
+            self.stop(self.nodes[number])
+            time.sleep(self.random.uniform(0, PAUSE_SECONDS))
+            self.heal()
+            time.sleep(PAUSE_SECONDS)
+            if count >= len(others) and self.minute >= self.options.minutes:
+                break
+
+    def start_flows(self, gateway: int) -> None:
         self.workload.gateway = self.nodes[gateway]
         self.heal()
         in_background(self.sample)
@@ -54,15 +66,6 @@ class PlannedRestarts(Scenario):
         self.start_mqtt_flows()
         self.heal()
         self.note(f"all clients are connected to node {gateway}")
-        for count, number in enumerate(itertools.cycle(others), 1):
-            self.retry("cluster", "may-stop", number)
-            self.note(f"restart node {number}")
-            self.stop(self.nodes[number])
-            time.sleep(self.random.uniform(0, PAUSE_SECONDS))
-            self.heal()
-            time.sleep(PAUSE_SECONDS)
-            if count >= len(others) and self.minute >= self.options.minutes:
-                break
 
     def connect(self, name, consumer, *publishers, share=1):
         """Starts a flow between pairs of an adapter and its address."""

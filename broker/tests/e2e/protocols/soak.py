@@ -14,12 +14,14 @@ from testkit.environment import CACHE, ROOT, log
 
 from faults import Faults
 from full_disk import FullDisk
+from moves import Moves
 from planned_restarts import PlannedRestarts
 from rolling_restart import RollingRestart
 from upgrade import Upgrade
 
 MODES = {
     "faults": Faults,
+    "moves": Moves,
     "planned-restarts": PlannedRestarts,
     "rolling-restart": RollingRestart,
     "full-disk": FullDisk,

@@ -2,6 +2,8 @@
 
 import unittest
 
+from testkit.adapters import REDELIVERED
+
 from resources import Resources, Sample
 from workload import Journal, body_of
 
@@ -26,6 +28,16 @@ class Checks(unittest.TestCase):
         for consumer in ("reconnecting", "connected") * 2:
             journal.record(consumer, body_of(0), {"parity": 0})
         self.assertEqual(journal.violations(), ["connected received 1 messages twice: [0]"])
+
+    def test_reordering_and_raised_delivery_count_are_noticed(self) -> None:
+        journal = Journal("flow")
+        journal.add_consumer("worker")
+        journal.send(lambda _: None, 5)
+        for number in 1, 0, 4:
+            journal.record("worker", body_of(number), {"parity": number % 2, REDELIVERED: False})
+        self.assertEqual((len(journal.reordered()), journal.reordered(by_parity=True), journal.redelivered), (1, [], []))
+        journal.record("worker", body_of(2), {"parity": 0, REDELIVERED: True})
+        self.assertEqual((len(journal.reordered(by_parity=True)), len(journal.redelivered)), (1, 1))
 
     def test_steady_growth_is_not_level(self):
         resources = Resources()

@@ -13,6 +13,7 @@ import random
 import threading
 import time
 
+from testkit.adapters import REDELIVERED
 from testkit.environment import TIMEOUT, log
 from testkit.relay import in_background
 
@@ -32,6 +33,7 @@ class Journal:
     def __init__(self, name):
         self.name, self.lock, self.sent, self.acknowledged = name, threading.Lock(), 0, set()
         self.received, self.parities, self.invalid, self.exactly_once = {}, {}, [], []
+        self.redelivered: list[str] = []
 
     def add_consumer(self, consumer, parity=None, is_exactly_once=False):
         if is_exactly_once:
@@ -53,6 +55,8 @@ class Journal:
         with self.lock:
             if is_intact and number in range(self.sent) and number % 2 in self.parities[consumer]:
                 self.received[consumer][number] += 1
+                if headers.get(REDELIVERED) is True and len(self.redelivered) < 20:
+                    self.redelivered.append(f"{consumer} received message {number} with a wrong delivery count")
             else:
                 self.invalid.append(f"{consumer} received the wrong message {body[:20]} with {headers}")
 
@@ -66,6 +70,18 @@ class Journal:
     def repeated(self, consumer):
         with self.lock:
             return sorted(number for number, count in self.received[consumer].items() if count > 1)
+
+    def reordered(self, by_parity: bool = False) -> list[str]:
+        """Describes the messages that have arrived after a later one, or after a later one with their parity."""
+        lines = []
+        with self.lock:
+            for consumer, received in self.received.items():
+                # A counter keeps the order of the first arrivals.
+                keys = sorted(received, key=lambda number: by_parity and number % 2)
+                pairs = [(a, b) for a, b in itertools.pairwise(keys) if b < a and not (by_parity and (a - b) % 2)]
+                if pairs:
+                    lines.append(f"{consumer} received {len(pairs)} messages out of order: {pairs[:20]}")
+        return lines
 
     def violations(self):
         missing = {consumer: self.missing(consumer) for consumer in self.received}

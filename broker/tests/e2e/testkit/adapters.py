@@ -12,6 +12,7 @@ import json
 import socket
 import ssl
 import time
+from collections.abc import Callable
 
 import confluent_kafka
 import pika
@@ -20,6 +21,7 @@ from paho.mqtt.packettypes import PacketTypes
 
 from . import amqp10, raw_mqtt, raw_stomp, remoting
 from .amqp10_types import Encoded, Timestamp
+from .cases import Broker
 from .certificates import authority
 from .environment import TIMEOUT, unique
 from .remoting import as_bytes
@@ -28,6 +30,12 @@ LISTENERS = ("AMQP", "MANAGEMENT", "MQTT", "STOMP", "ROCKETMQ")
 PREFETCH = 50
 # The time for which delayed messages and retries wait.
 DELAY_MS = 500
+# The header that `consume` adds, with the value True, to a message with a higher delivery count than it expects.
+REDELIVERED = "redelivered-unexpectedly"
+# The time for which a worker holds its jobs.
+JOB_SECONDS = 0.05
+
+Handler = Callable[[bytes, dict], bool]
 
 
 def as_texts(headers):
@@ -35,7 +43,7 @@ def as_texts(headers):
 
 
 class Kafka:
-    name = "Kafka"
+    name, key_header = "Kafka", None
 
     def __init__(self, broker, _node, topic):
         self.config, self.topic = broker.kafka_config() | {"log_level": 0}, topic
@@ -46,8 +54,9 @@ class Kafka:
             self.producer = confluent_kafka.Producer(self.config | {"enable.idempotence": True})
         errors = []
         for body, headers in messages:
+            key = self.key_header and str(headers[self.key_header])
             self.producer.produce(
-                self.topic, body, headers=as_texts(headers), on_delivery=lambda error, _: errors.append(error)
+                self.topic, body, key, headers=as_texts(headers), on_delivery=lambda error, _: errors.append(error)
             )
         self.producer.flush(TIMEOUT)
         assert len(errors) == len(messages) and not any(errors), "not all records were acknowledged"
@@ -74,6 +83,30 @@ class DelayedKafka(Kafka):
         super().send([(body, headers | {"x-delay": DELAY_MS}) for body, headers in messages])
 
 
+class KeyedKafka(Kafka):
+    key_header = "parity"
+
+
+class ShareConsumer(Kafka):
+    """A worker of the share group TOPIC-workers."""
+
+    name = "Kafka share group"
+
+    def consume(self, handle: Handler) -> None:
+        group = {"group.id": f"{self.topic}-workers", "share.acknowledgement.mode": "explicit"}
+        self.consumer, more = confluent_kafka.ShareConsumer(self.config | group), True
+        self.consumer.subscribe([self.topic])
+        while more:
+            for record in (records := list(self.consumer.poll(1.0))):
+                assert not record.error(), str(record.error())
+                headers = {name: value.decode() for name, value in record.headers()}
+                more = handle(record.value(), headers | {REDELIVERED: record.delivery_count() > 1})
+                self.consumer.acknowledge(record)
+            if records:
+                time.sleep(JOB_SECONDS)
+                assert not any(errors := self.consumer.commit_sync(TIMEOUT).values()), errors
+
+
 class Amqp091:
     name, has_confirms = "AMQP 0-9-1", True
 
@@ -93,11 +126,47 @@ class Amqp091:
         for method, properties, body in self.channel.consume(self.queue, inactivity_timeout=TIMEOUT):
             if not method:
                 raise TimeoutError
-            more = handle(body, properties.headers or {})
+            more = handle(body, (properties.headers or {}) | {REDELIVERED: method.redelivered})
             self.channel.basic_ack(method.delivery_tag)
             if not more:
                 return
         raise ConnectionError("the broker canceled the consumer")
+
+
+class RequeuingAmqp091(Amqp091):
+    """Requeues each message of a quorum queue once, and handles its second delivery."""
+
+    def consume(self, handle: Handler) -> None:
+        self.channel.basic_qos(prefetch_count=PREFETCH)
+        for method, properties, body in self.channel.consume(self.queue):
+            if (count := properties.headers.get("x-delivery-count", 0)) == 0:
+                time.sleep(JOB_SECONDS)
+                self.channel.basic_nack(method.delivery_tag)
+                continue
+            more = handle(body, properties.headers | {REDELIVERED: count > 1})
+            self.channel.basic_ack(method.delivery_tag)
+            if not more:
+                return
+        raise ConnectionError("the broker canceled the consumer")
+
+
+class WaitingAmqp091(Amqp091):
+    """Can take any message at once from the time when it connects, so it must stay connected."""
+
+    def __init__(self, broker: Broker, node: object, queue: str) -> None:
+        super().__init__(broker, node, queue)
+        self.arrived: list[tuple] = []
+        self.channel.basic_consume(queue, lambda _, *delivery: self.arrived.append(delivery), auto_ack=True)
+        # The consumer has its credit at the queue before this call returns.
+        self.channel.queue_declare(queue, passive=True)
+
+    def consume(self, handle: Handler) -> None:
+        more = True
+        while more:
+            self.channel.connection.process_data_events(1)
+            while self.arrived:
+                method, properties, body = self.arrived.pop(0)
+                more = handle(body, properties.headers | {REDELIVERED: method.redelivered})
 
 
 class UnconfirmedAmqp091(Amqp091):
@@ -135,7 +204,7 @@ class Amqp10:
             if receiver.credit < PREFETCH / 2:
                 receiver.flow(PREFETCH)
             delivery = receiver.receive()
-            more = handle(as_bytes(delivery.body), delivery.headers)
+            more = handle(as_bytes(delivery.body), delivery.headers | {REDELIVERED: delivery.count > 0})
             delivery.settle()
 
     def relay(self, queue, should_continue):
@@ -256,7 +325,7 @@ class Stomp:
         more = True
         while more:
             frame = self.client.receive()
-            more = handle(frame.body, frame.headers)
+            more = handle(frame.body, frame.headers | {REDELIVERED: frame.headers.get("redelivered") == "true"})
             self.client.write("ACK", id=frame.headers["ack"])
 
 
@@ -281,6 +350,20 @@ class RocketMq:
             for message in self.client.receive(self.group, self.topic, offset=offset, commit=offset):
                 more, offset = handle(message.body, message.properties), message.offset + 1
         self.client.commit(self.group, self.topic, offset).ok()
+
+
+class PopConsumer(RocketMq):
+    name = "RocketMQ POP"
+
+    def consume(self, handle: Handler) -> None:
+        more = True
+        while more:
+            response = self.client.pop(self.group, self.topic, pollTime=1000, order=True)
+            assert response.code in (remoting.SUCCESS, remoting.POLLING_TIMEOUT), response
+            for message in response.popped:
+                more = handle(message.body, message.properties | {REDELIVERED: message.reconsume_times > 0})
+                time.sleep(JOB_SECONDS)
+                self.client.ack(self.group, message).ok()
 
 
 class Http:

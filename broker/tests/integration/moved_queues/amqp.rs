@@ -4,10 +4,11 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::ops::Range;
 
-use wire::amqp::Table;
+use testkit::moves::move_to_next_shard;
+use wire::amqp::{Table, Value};
 use wire::amqp::method::{
     BasicAck, BasicConsume, BasicNack, BasicPublish, BasicQos, ChannelOpen, ConfirmSelect, Method,
-    QueueDeclare, TxCommit, TxSelect,
+    QueueDeclare, QueuePurge, TxCommit, TxSelect,
 };
 use wire::amqp::properties::{PERSISTENT, Properties};
 use wire_client::amqp::{Incoming, Options, Session};
@@ -104,6 +105,17 @@ impl Channel {
         (0..count).map(next).collect()
     }
 
+    /// Returns the tag, the number and the header `x-delivery-count` of the next message.
+    #[track_caller]
+    fn counted_delivery(&mut self) -> (u64, u64, i64) {
+        let incoming = self.receive();
+        let Method::BasicDeliver(deliver) = &incoming.method else { panic!("expected a delivery: {incoming:?}") };
+        let headers = Properties::parse(&incoming.properties).unwrap().headers;
+        let headers = headers.map(|headers| Table::decode(headers).unwrap()).unwrap_or_default();
+        let count = headers.get("x-delivery-count").and_then(Value::as_integer).unwrap_or(0);
+        (deliver.delivery_tag, u64::from_be_bytes(incoming.body[..].try_into().unwrap()), count)
+    }
+
     fn receive(&mut self) -> Incoming {
         loop {
             if let Some(incoming) = self.session.receive().unwrap() {
@@ -150,6 +162,78 @@ fn exclusive_consumer_keeps_its_unacknowledged_messages_and_its_transactions() {
                 consumer.send(BasicAck { delivery_tag: numbers(step).start, multiple: true });
                 consumer.call(TxCommit {});
             }
+        });
+    }
+}
+
+#[test]
+fn limits_of_zero_discard_nothing_for_a_waiting_consumer() {
+    for count in [1, 3] {
+        let nodes = Nodes::start(count, "AMQP");
+        for limit in ["x-message-ttl", "x-max-length"] {
+            let mut publisher = Channel::publisher(nodes.port(0), [(limit, Table::default().with(limit, 0_i64))]);
+            let mut consumer = Channel::open(nodes.port(1));
+            consumer.call(BasicConsume { no_ack: true, ..consume(limit) });
+            // The credit of a consumer follows the response to its subscription.
+            consumer.call(QueueDeclare { queue: limit.into(), passive: true, ..Default::default() });
+            nodes.repeat_while_moving(&[limit], |step| {
+                publisher.publish("", limit, &Table::default(), step..step + 1);
+                assert_eq!(consumer.deliveries(1), [step], "{limit}");
+            });
+        }
+    }
+}
+
+#[test]
+fn each_requeue_counts_once_and_keeps_its_place() {
+    for count in [1, 3] {
+        let nodes = Nodes::start(count, "AMQP");
+        let quorum = Table::default().with("x-queue-type", "quorum");
+        let mut publisher = Channel::publisher(nodes.port(0), [("jobs", quorum)]);
+        let mut consumer = Channel::consumer(nodes.port(1), consume("jobs"), false);
+        nodes.repeat_while_moving(&["jobs"], |step| {
+            publisher.publish("", "jobs", &Table::default(), numbers(step));
+            let (mut expected, mut last_tag): (Vec<_>, _) = (numbers(step).collect(), 0);
+            for round in 0..4 {
+                let received: Vec<_> = expected.iter().map(|_| consumer.counted_delivery()).collect();
+                let counts: Vec<_> = received.iter().map(|(_, number, count)| (*number, *count)).collect();
+                assert_eq!(counts, expected.iter().map(|number| (*number, round)).collect::<Vec<_>>());
+                last_tag = received.last().unwrap().0;
+                for (delivery_tag, ..) in received.into_iter().rev().filter(|_| round < 3) {
+                    consumer.send(BasicNack { delivery_tag, multiple: false, requeue: true });
+                }
+                expected.reverse();
+            }
+            consumer.send(BasicAck { delivery_tag: last_tag, multiple: true });
+        });
+    }
+}
+
+#[test]
+fn competing_consumers_keep_their_turns() {
+    let nodes = Nodes::start(1, "AMQP");
+    let mut publisher = Channel::publisher(nodes.port(0), [("jobs", Table::default())]);
+    let mut consumers = [0, 1, 2].map(|_| Channel::consumer(nodes.port(0), consume("jobs"), false));
+    consumers[2].call(QueueDeclare { queue: "jobs".into(), passive: true, ..Default::default() });
+    for number in 0..6 {
+        publisher.publish("", "jobs", &Table::default(), number..number + 1);
+        assert_eq!(consumers[number as usize % 3].deliveries(1), [number]);
+        move_to_next_shard(&nodes.brokers[0], "jobs", 0);
+    }
+}
+
+#[test]
+fn lengths_and_purges_are_exact() {
+    for count in [1, 3] {
+        let nodes = Nodes::start(count, "AMQP");
+        let mut channel = Channel::publisher(nodes.port(0), [("jobs", Table::default())]);
+        nodes.repeat_while_moving(&["jobs"], |step| {
+            channel.publish("", "jobs", &Table::default(), numbers(step));
+            channel.send(QueueDeclare { queue: "jobs".into(), passive: true, ..Default::default() });
+            let Method::QueueDeclareOk(declared) = channel.receive().method else { panic!("no declare-ok") };
+            channel.send(QueuePurge { queue: "jobs".into(), ..Default::default() });
+            let Method::QueuePurgeOk(purged) = channel.receive().method else { panic!("no purge-ok") };
+            assert_eq!([declared.message_count, purged.message_count], [MESSAGES_PER_STEP as u32; 2]);
         });
     }
 }

@@ -1,6 +1,5 @@
 //! Share groups while their partition moves between shards.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use testkit::moves::{move_to_next_shard, while_moving};
@@ -8,6 +7,10 @@ use testkit::records::TIMEOUT;
 use testkit::share::*;
 use testkit::{Broker, eventually, metrics};
 use wire::kafka::ErrorCode;
+use wire::kafka::batch_builder::NewRecord;
+use wire::kafka::describe_share_group_offsets::{
+    DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup,
+};
 
 use super::dead_letters::{ENABLE, create_target};
 
@@ -37,28 +40,59 @@ fn waiting_fetch_follows_the_partition() {
 }
 
 #[test]
-fn confirmed_acknowledgements_are_final_and_dead_letters_are_written_once() {
+fn locks_delivery_counts_and_key_order_move_with_the_partition() {
+    let broker = Broker::spawn(&[]);
+    let group = ShareGroup::create(&broker, 1, &[], &[("share.ordering", "key")]);
+    let step = || NewRecord { key: Some(b"order"), ..new_record(b"step") };
+    group.produce_records(0, &[step(), step()]);
+    let (mut first, mut second) = (group.consumer("first"), group.consumer("second"));
+    assert_eq!(first.poll_offsets(), [(0, 1)]);
+    move_to_next_shard(&broker, &group.topic, 0);
+    second.assert_idle();
+    assert_eq!(first.acknowledge(0..=0, RELEASE), ErrorCode::None);
+    assert_eq!(second.poll_offsets(), [(0, 2)]);
+    move_to_next_shard(&broker, &group.topic, 0);
+    first.assert_idle();
+    assert_eq!(second.acknowledge(0..=0, ACCEPT), ErrorCode::None);
+    assert_eq!(second.poll_offsets(), [(1, 1)]);
+    move_to_next_shard(&broker, &group.topic, 0);
+    second.close();
+    assert_eq!(first.poll_offsets(), [(1, 2)]);
+}
+
+#[test]
+fn queue_is_described_during_its_moves() {
+    let broker = Broker::spawn(&[]);
+    let group = ShareGroup::create(&broker, 1, &[], &[]);
+    group.produce(0, 3);
+    let mut consumer = group.consumer("member");
+    assert_eq!(consumer.poll().len(), 3);
+    assert_eq!(consumer.acknowledge(0..=0, ACCEPT), ErrorCode::None);
+    let request = DescribeShareGroupOffsetsRequest {
+        groups: vec![DescribeShareGroupOffsetsRequestGroup { group_id: group.name.as_str().into(), topics: None }],
+    };
+    while_moving(&broker, &group.topic, 1, || {
+        for _ in 0..200 {
+            let response = group.call_coordinator(1, &request);
+            let described = &response.groups[0].topics[0].partitions[0];
+            assert_eq!((described.error_code, described.start_offset), (0, 1));
+        }
+    });
+}
+
+#[test]
+fn each_record_is_delivered_once_and_dead_letters_are_written_once() {
     const RECORDS: i64 = 400;
     let broker = Broker::spawn(&[]);
-    let group = ShareGroup::create(&broker, 1, &[], &[("share.delivery.count.limit", "10")]);
+    let group = ShareGroup::create(&broker, 1, &[], &[]);
     let target = create_target(&group, &[ENABLE]);
     group.produce(0, RECORDS as usize);
-    let (mut consumer, mut confirmed) = (group.consumer("member").limited_to(1), BTreeSet::new());
+    let mut consumer = group.consumer("member").limited_to(1);
     while_moving(&broker, &group.topic, 1, || {
-        loop {
-            let Some(&offset) = fetch(&mut consumer, Duration::from_millis(200)).first() else {
-                if group.describe(0).start_offset == RECORDS {
-                    break;
-                }
-                continue;
-            };
-            assert!(!confirmed.contains(&offset), "offset {offset} is delivered after its acknowledgement");
-            match consumer.acknowledge(offset..=offset, if offset % 4 == 0 { REJECT } else { ACCEPT }) {
-                ErrorCode::None => _ = confirmed.insert(offset),
-                // The move has released the lock.
-                ErrorCode::InvalidRecordState => {}
-                code => panic!("offset {offset}: {code:?}"),
-            }
+        for offset in 0..RECORDS {
+            assert_eq!(consumer.poll_offsets(), [(offset, 1)]);
+            let outcome = if offset % 4 == 0 { REJECT } else { ACCEPT };
+            assert_eq!(consumer.acknowledge(offset..=offset, outcome), ErrorCode::None, "offset {offset}");
         }
     });
     let (mut reader, mut letters) = (target.consumer("reader"), Vec::new());

@@ -1,8 +1,7 @@
 //! Runs each workload with constant moves and without faults, on one node and on three.
 //!
 //! Clients retry, so a run with faults cannot show whether a move disturbs them. Here, a run fails on any error,
-//! disconnect, duplicate, reordering or redelivery that a client notices, and on any pause above [`PAUSE_MAX`]. Only the
-//! locks of share groups may be released.
+//! disconnect, duplicate, reordering or redelivery that a client notices, and on any pause above [`PAUSE_MAX`].
 //!
 //! * `FAULT_FREE_SEEDS=50 cargo test --profile sim -p broker --test sim moves_disturb_no_client` runs that many seeds
 //!   of each workload, starting at `SIM_FROM`. `SCENARIO` selects a workload by its index.
@@ -36,7 +35,7 @@ pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 6] = [
             InjectedBug::MovedFollowerKeepsStream,
         ],
     ),
-    (queues::run_fault_free, &[]),
+    (queues::run_fault_free, &[InjectedBug::MoveReloadsQueues]),
     (hidden_records::run_fault_free, &[InjectedBug::MoveForgetsMessageIds, InjectedBug::MoveOmitsDueTimers]),
     (amqp::run_fault_free, &[InjectedBug::MoveInterruptsForwarding]),
     (mqtt::run_fault_free, &[]),

@@ -1,6 +1,6 @@
 //! Tells the state machine the message groups of records, and follows its decisions about them.
 
-use std::rc::Rc;
+use std::sync::Arc;
 
 use broker_queue::{Claim, Queue};
 
@@ -45,7 +45,7 @@ impl LogStore {
     }
 
     /// Lets a holder find the next message of a group that it owns.
-    pub(super) fn take_offer(&self, name: &Rc<str>) {
+    pub(super) fn take_offer(&self, name: &Arc<str>) {
         if self.share.machine().has_offer(name) {
             self.share.update(|machine, _| machine.take_offer(name));
         }
@@ -62,7 +62,7 @@ impl LogStore {
     }
 
     /// Decides whether the group of a ready record lets a holder acquire it.
-    pub(super) fn claim(&self, machine: &mut Queue, name: &Rc<str>, slot: &Slot, may_block: bool) -> Claim {
+    pub(super) fn claim(&self, machine: &mut Queue, name: &Arc<str>, slot: &Slot, may_block: bool) -> Claim {
         let claim = slot.group.map_or(Claim::Granted, |key| machine.claim(name, slot.offset, key, may_block));
         if claim != Claim::Granted {
             // The message waits although a consumer has credit, so it can expire.

@@ -12,10 +12,15 @@ use wire::kafka::record_view::RecordViews;
 use super::LogStore;
 use super::reading::ReadHint;
 use crate::limits::CONSUMER_GRACE_PERIOD;
-use crate::store::{StoreError, append};
+use crate::store::{Store as _, StoreError, append};
+
+/// Returns whether the fate of a new message depends on whether a consumer can take it at once.
+pub(super) fn depends_on_consumers(settings: &QueueSettings) -> bool {
+    is_set(settings) || settings.message_ttl_ms == Some(0)
+}
 
 /// Returns whether a queue has a length limit.
-pub(super) fn is_set(settings: &QueueSettings) -> bool {
+fn is_set(settings: &QueueSettings) -> bool {
     settings.length_max.is_some() || settings.bytes_max.is_some()
 }
 
@@ -27,6 +32,9 @@ impl LogStore {
         client: ClientKey,
         may_ack_early: bool,
     ) -> Result<(), StoreError> {
+        while self.is_paused.get() && !self.is_closed() && depends_on_consumers(&self.definition().settings) {
+            self.share.changed().notified().await;
+        }
         self.check_open()?;
         let batch = single_batch(&batch).map_err(|_| ErrorCode::CorruptMessage)?;
         let mut admission = None;
@@ -68,7 +76,12 @@ impl LogStore {
         if !(self.has_length_limit() && self.drops_head()) {
             return Ok(());
         }
-        self.wait_for_consumers(|| self.exceeds_limits(0, 0)).await;
+        self.wait_for_consumers(|| self.exceeds_limits(0, 0)).await?;
+        // The consumers have credit for all messages, and only wait for a read, as after a move.
+        let depth = self.share.machine().depth(0);
+        if self.has_demand() && self.ready_messages() <= self.credit.get() && depth.blocked + depth.in_backoff == 0 {
+            return Ok(());
+        }
         while self.exceeds_limits(0, 0) {
             match self.find(ReadHint::own(1), Queue::next_step_to_front).await? {
                 Some((_, slot)) if self.exceeds_limits(0, 0) => self.give_up(&slot, DeadReason::Overflow),
@@ -104,7 +117,7 @@ impl LogStore {
         let (mut waiting, mut waiting_bytes) =
             (dead.messages + delayed, dead.body_bytes + delayed * self.record_bytes.get() as u64);
         let (messages, bytes) = (waiting + sizes.len() as u64, waiting_bytes + sizes.iter().sum::<u64>());
-        self.wait_for_consumers(|| self.ready_messages() > 0 && self.exceeds_limits(messages, bytes)).await;
+        self.wait_for_consumers(|| self.ready_messages() > 0 && self.exceeds_limits(messages, bytes)).await?;
         if !self.exceeds_limits(messages, bytes) {
             return Ok(());
         }
@@ -131,16 +144,24 @@ impl LogStore {
 
     /// Lets waiting consumers take messages for as long as the queue is full. A message that a consumer can take on
     /// arrival does not count against the limits.
-    async fn wait_for_consumers(&self, is_full: impl Fn() -> bool) {
-        let waiting = async {
-            // Consumers cannot take the messages that wait for their group.
-            while self.has_demand()
-                && is_full()
-                && self.ready_messages() > self.share.machine().depth(0).blocked
-            {
-                self.share.changed().notified().await;
+    async fn wait_for_consumers(&self, is_full: impl Fn() -> bool) -> Result<(), StoreError> {
+        loop {
+            let mut was_paused = self.is_paused.get();
+            let waiting = async {
+                // Consumers cannot take the messages that wait for their group.
+                while self.has_demand()
+                    && !self.is_closed()
+                    && is_full()
+                    && self.ready_messages() > self.share.machine().depth(0).blocked
+                {
+                    self.share.changed().notified().await;
+                    was_paused |= self.is_paused.get();
+                }
+            };
+            // The pause for a move does not count against the consumers.
+            if reactor::timeout(CONSUMER_GRACE_PERIOD, waiting).await.is_ok() || !was_paused {
+                return self.check_open();
             }
-        };
-        let _ = reactor::timeout(CONSUMER_GRACE_PERIOD, waiting).await;
+        }
     }
 }

@@ -12,6 +12,7 @@ mod forwarding;
 mod groups;
 mod length_limit;
 mod maintenance;
+mod moves;
 mod reading;
 mod recovery;
 mod searching;
@@ -51,6 +52,7 @@ use super::{
     AnnotationError, Browse, Depth, HolderId, Page, Recoverable, Settlement, Store, StoreCounters,
     StoreError, StoreFuture, StoredMessage, TakeLimits, annotations, is_serial,
 };
+use crate::host::SuspendedHost;
 use crate::limits::{ANNOTATIONS_BYTES_MIN, ANNOTATIONS_SHARE};
 use crate::publish::forwarder::{self, Forwarding};
 use crate::{Message, Messaging};
@@ -69,7 +71,7 @@ struct LogStore {
     cache: Rc<ReadCache>,
     definition: RefCell<Arc<QueueDefinition>>,
     /// The name under which the state machine knows each holder.
-    holders: RefCell<BTreeMap<HolderId, Rc<str>>>,
+    holders: RefCell<BTreeMap<HolderId, Arc<str>>>,
     selections: Rc<Selections>,
     /// The shard's count of searches that have run out of memory.
     stalled_searches: Rc<Cell<u64>>,
@@ -99,6 +101,10 @@ struct LogStore {
     has_dead_letters: Notify,
     forwarding: Forwarding,
     published: Cell<u64>,
+    /// The host that has suspended the previous store, until the next host takes it.
+    predecessor: Cell<Option<Box<SuspendedHost>>>,
+    /// Whether the host serves no consumer because it is about to move.
+    is_paused: Cell<bool>,
     is_closed: Cell<bool>,
 }
 
@@ -139,8 +145,11 @@ pub(super) async fn open(
         has_dead_letters: Notify::new(),
         forwarding: Forwarding::default(),
         published: Cell::new(0),
+        predecessor: Cell::new(None),
+        is_paused: Cell::new(false),
         is_closed: Cell::new(false),
     });
+    store.take_over();
     store.apply_initial_settings();
     Ok(store)
 }
@@ -156,7 +165,7 @@ pub(crate) fn stateless_target(
     // The state must record where the time to live of a new policy starts.
     let may_have_new_ttl = queue.settings.policy.is_some() && queue.settings.message_ttl_ms.is_some();
     let needs_state =
-        length_limit::is_set(&queue.settings) || may_have_new_ttl || skips_backlog(queue, partition);
+        length_limit::depends_on_consumers(&queue.settings) || may_have_new_ttl || skips_backlog(queue, partition);
     messaging.context.shard.partition(id).filter(|_| !needs_state)
 }
 
@@ -167,7 +176,10 @@ impl Store for LogStore {
 
     fn start(self: Rc<Self>, messaging: Rc<Messaging>) -> LocalBoxFuture<'static, ()> {
         Box::pin(async move {
-            self.catch_up_briefly().await;
+            // The consumers that have waited through a move come before any limit, and are served only after this call.
+            if !self.has_demand() {
+                self.catch_up_briefly().await;
+            }
             let task = maintenance::run(messaging, self);
             reactor::spawn_in_group(SchedulingGroup::SYSTEM, Priority::Latency, "queue-store", task).detach();
         })
@@ -256,11 +268,12 @@ impl Store for LogStore {
         {
             return Ok(());
         }
-        // The rest of the budget remains for the delivery state of the shard's queues.
+        // The rest of the budget remains for the delivery state of the node's queues.
         let budget = self.context.config.queue.bytes_max as usize;
+        let node = self.features.queues.memory().fill();
         let bytes = machine.annotations().memory_bytes();
         let has_room = bytes < budget / ANNOTATIONS_SHARE
-            && (bytes < ANNOTATIONS_BYTES_MIN || self.features.queues.used_bytes() < budget / 4 * 3);
+            && (bytes < ANNOTATIONS_BYTES_MIN || node.used < node.limit / 4 * 3);
         let merged = annotations::merge(machine.annotations().get(offset), added, has_room)?;
         drop(machine);
         self.share.update(|machine, _| machine.set_annotations(offset, &merged));
@@ -304,7 +317,9 @@ impl Store for LogStore {
             self.share.update(|machine, _| machine.purge(visible_end));
             self.tally.borrow_mut().reset();
             forwarder::purge(&self.context, self).await;
-            self.commit().await.map(|()| purged)
+            // A purge that has taken effect must report its count, even if the store has closed for a move since.
+            self.share.commit().wait().await?;
+            Ok(purged)
         })
     }
 
@@ -418,9 +433,9 @@ impl LogStore {
     }
 
     /// Adds a holder, and returns its name in the state machine.
-    fn register(&self, holder: HolderId, arguments: &Table) -> Rc<str> {
-        let name: Rc<str> = format!("{}.{}", self.id, holder.0).into();
-        self.holders.borrow_mut().insert(holder, Rc::clone(&name));
+    fn register(&self, holder: HolderId, arguments: &Table) -> Arc<str> {
+        let name: Arc<str> = format!("{}.{}", self.id, holder.0).into();
+        self.holders.borrow_mut().insert(holder, Arc::clone(&name));
         if is_serial(&self.definition(), arguments) {
             self.share.update(|machine, _| machine.set_serial(&name, true));
         }
@@ -462,7 +477,7 @@ impl LogStore {
     /// Makes the searches and the tally examine the messages whose redelivery delay has ended. The owner of the
     /// share-partition runs that timer, so this must precede each use of them.
     fn follow_backoffs(&self) {
-        if !self.share.machine().has_ended_backoffs() {
+        if self.is_closed.get() || !self.share.machine().has_ended_backoffs() {
             return;
         }
         for (offsets, level) in self.share.update(|machine, _| machine.take_ended_backoffs()) {

@@ -1,9 +1,9 @@
 //! Brings the stored state up to date with the deliveries and settlements that the gateways remember.
 
 use std::ops::Range;
-use std::rc::Rc;
+use std::sync::Arc;
 
-use broker_queue::{Horizon, Outcome, Queue};
+use broker_queue::{Horizon, Outcome, Queue, RangeSet};
 use broker_server::rpc::Message as _;
 use rkyv::{Archive, Deserialize, Serialize};
 use storage::types::{LeaderEpoch, Offset};
@@ -11,6 +11,7 @@ use wire::amqp::Table;
 
 use super::LogStore;
 use super::reading::ReadHint;
+use crate::host::SuspendedHost;
 use crate::limits::RECORDS_PER_STEP;
 use crate::store::{HolderId, Recoverable, Settlement, StoreError, StoreFuture, annotations};
 
@@ -43,8 +44,11 @@ impl Recoverable for LogStore {
 
     fn replay(&self, settlements: Vec<(Range<i64>, Settlement)>) -> StoreFuture<'_, ()> {
         Box::pin(async move {
-            let name = Rc::from("replay");
-            for (offsets, settlement) in settlements.into_iter().filter(|(offsets, _)| !offsets.is_empty()) {
+            let name = Arc::from("replay");
+            for (offsets, settlement) in settlements {
+                if offsets.is_empty() || !settlement.needs_commit() {
+                    continue;
+                }
                 self.restore_lock(&name, offsets.clone()).await?;
                 let outcome = match settlement {
                     Settlement::Acknowledge => Outcome::Accept,
@@ -83,6 +87,35 @@ impl Recoverable for LogStore {
             Ok(is_complete)
         })
     }
+
+    fn set_paused(&self, is_paused: bool) {
+        self.is_paused.set(is_paused);
+        self.share.changed().notify_all();
+    }
+
+    fn suspend(&self, host: SuspendedHost) {
+        self.leave_to_successor(host);
+    }
+
+    fn take_predecessor(&self) -> Option<Box<SuspendedHost>> {
+        self.predecessor.take()
+    }
+
+    fn held_by(&self, holder: HolderId) -> RangeSet {
+        let (machine, mut held) = (self.share.machine(), RangeSet::default());
+        if let Some(name) = self.holders.borrow().get(&holder).filter(|name| machine.held_count(name) > 0) {
+            machine.held_ranges(name, 0..i64::MAX).for_each(|(offsets, _)| held.insert(offsets, ()));
+        }
+        held
+    }
+
+    fn rename_holder(&self, old: HolderId, new: HolderId) {
+        let mut holders = self.holders.borrow_mut();
+        if let Some(name) = holders.remove(&old) {
+            holders.insert(new, name);
+            self.selections.rename(old, new);
+        }
+    }
 }
 
 impl LogStore {
@@ -99,7 +132,7 @@ impl LogStore {
     }
 
     /// Scans the log up to the end of `offsets`, and locks their messages. Returns `false` if any is not available.
-    async fn restore_lock(&self, name: &Rc<str>, offsets: Range<i64>) -> Result<bool, StoreError> {
+    async fn restore_lock(&self, name: &Arc<str>, offsets: Range<i64>) -> Result<bool, StoreError> {
         reactor::yield_if_needed().await;
         let end = offsets.end.min(self.share.horizon().visible_end);
         let scan = |machine: &Queue, horizon| {

@@ -3,6 +3,7 @@
 //! | layer | in a move |
 //! |---|---|
 //! | queues, record features, tiering | see [`lifecycle`] |
+//! | consumers of AMQP queues | they pause before the move is committed, and resume on the target |
 //! | dead letters, delayed messages, rules | those in flight are finished before the move is committed |
 //! | links | they start again on the target |
 //! | cluster backups and restores | they prevent moves |
@@ -10,9 +11,9 @@
 use std::rc::Rc;
 
 use broker_features::Features;
-use broker_features::lifecycle::{self, Memory};
+use broker_features::lifecycle;
 use broker_messaging::Messaging;
-use broker_messaging::host::moves::{self as hosts, HeldForwards, ReleasedFences};
+use broker_messaging::host::moves::{self as hosts, HeldForwards, PausedHosts, ReleasedFences};
 use broker_shard::partition::Partition;
 
 /// The features of a replica that is ready to move. Dropping it abandons the move.
@@ -20,6 +21,7 @@ pub(super) struct Prepared {
     features: Rc<Features>,
     partition: Rc<Partition>,
     _forwards: HeldForwards,
+    paused: PausedHosts,
 }
 
 /// The state of the features between two shards.
@@ -47,13 +49,20 @@ pub(super) async fn prepare(
     };
     let forwards =
         forwards.ok_or("one of its queues is loading, or has messages that wait to be forwarded")?;
-    Ok(Prepared { features: Rc::clone(features), partition: Rc::clone(partition), _forwards: forwards })
+    Ok(Prepared { features: Rc::clone(features), partition: Rc::clone(partition), _forwards: forwards, paused: PausedHosts::default() })
 }
 
 impl Prepared {
-    /// Returns the memory that the replica needs at its target.
-    pub(super) fn needs(&self) -> Memory {
-        lifecycle::memory_of(&self.features, self.partition.id)
+    /// Stops the deliveries of AMQP queues. Call this directly before the move is committed.
+    ///
+    /// # Errors
+    /// Returns the reason why the replica cannot move now.
+    pub(super) async fn pause(&mut self) -> Result<(), &'static str> {
+        if let Some(messaging) = self.features.context.services.get::<Messaging>() {
+            let paused = hosts::pause(&messaging, self.partition.id).await;
+            self.paused = paused.ok_or("one of its queues has deliveries that do not reach their node")?;
+        }
+        Ok(())
     }
 
     /// Closes the hosts of AMQP queues, and commits the state of all queues. The move must be in the shard's image.

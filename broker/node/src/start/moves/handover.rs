@@ -2,7 +2,7 @@
 //!
 //! 1. While the replicas are served, the source's backlog is measured, each layer prepares them, and the targets check
 //!    their room.
-//! 2. The new slots are committed.
+//! 2. AMQP queues pause their deliveries, and the new slots are committed.
 //! 3. The features finish their calls to other partitions.
 //! 4. Every shard closes the gates of the replicas, and waits until its batches in flight are staged.
 //! 5. The replicas reject other appends, and are flushed and committed.
@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use broker_config::ids::ShardId;
 use broker_controller::commands::move_replicas::{SlotChange, SlotError};
-use broker_features::{Features, lifecycle};
+use broker_features::Features;
 use broker_metrics::discards::{Reason, Resource};
 use broker_replication::{self as replication, ReleasedReplica};
 use broker_server::context::Context;
@@ -98,12 +98,21 @@ pub(super) async fn run(
     let timeout = limits::MOVE_DRAIN_TIMEOUT_MAX.min(limits::MOVE_DRAIN_TIMEOUT + 2 * probed_at.elapsed());
     let preparing = attempts.iter().map(|attempt| async {
         let prepared =
-            reactor::timeout(limits::MOVE_PREPARE_TIMEOUT, prepare(&context, attempt, &attempts)).await;
+            reactor::timeout(limits::MOVE_PREPARE_TIMEOUT, prepare(&context, attempt)).await;
         let prepared =
             prepared.unwrap_or_else(|_| Err("the replica could not be prepared in time".to_owned()));
         prepared.map_err(|cause| attempt.fail(veto(cause))).ok()
     });
     let batch: Vec<_> = join_all(preparing).await.into_iter().flatten().collect();
+    let pausing = batch.into_iter().map(|mut leaving| async move {
+        // With a committed slot, the hosts have closed already.
+        if slots == Slots::Uncommitted {
+            let paused = leaving.features.pause().await;
+            paused.map_err(|cause| leaving.attempt.fail(veto(cause.to_owned()))).ok()?;
+        }
+        Some(leaving)
+    });
+    let batch: Vec<_> = join_all(pausing).await.into_iter().flatten().collect();
     let pause = match slots {
         Slots::Uncommitted if !batch.is_empty() => commit_and_hand_over(&context, batch, timeout).await,
         Slots::Committed | Slots::Uncommitted => hand_over(&context, batch, timeout).await,
@@ -112,11 +121,7 @@ pub(super) async fn run(
 }
 
 /// Step 1. Returns the cause of a veto.
-async fn prepare<'a>(
-    context: &Rc<Context>,
-    attempt: &'a Attempt,
-    batch: &[Attempt],
-) -> Result<Leaving<'a>, String> {
+async fn prepare<'a>(context: &Rc<Context>, attempt: &'a Attempt) -> Result<Leaving<'a>, String> {
     let (shard, Plan { id, log, target, .. }) = (&context.shard, attempt.plan.clone());
     // This opens a replica that has not been used yet.
     let partition = shard.partition(id).filter(|partition| partition.log.id() == log);
@@ -126,11 +131,8 @@ async fn prepare<'a>(
         context.replica_manager.as_ref().map(|manager| manager.prepare_move(&partition)).transpose()?;
     let guard = shard.store.prepare_release(log).await.map_err(|error| error.to_string())?;
 
-    let same_target = batch.iter().filter(|other| other.plan.target == target);
-    let same_target = same_target.filter_map(|other| shard.partition_if_open(other.plan.id));
-    let producer_bytes = same_target.map(|other| other.log.producer_bytes()).sum();
     let prepare_target = context.on_shard_uncounted(target, move |target| async move {
-        target.shard.store.check_room(producer_bytes).map_err(|error| error.to_string())?;
+        target.shard.store.check_room().map_err(|error| error.to_string())?;
         if let Some(manager) = &target.replica_manager {
             manager.prepare_adoption(log).await?;
         }
@@ -141,9 +143,6 @@ async fn prepare<'a>(
     // This comes last, because it holds back dead letters.
     let source = Features::of(context).ok_or_else(|| MoveError::Stopping.to_string())?;
     let features = features::prepare(&source, &partition).await?;
-    let needs = features.needs();
-    let check = move |target: Rc<Features>| async move { lifecycle::check_room(&target, needs) };
-    source.on_shard_uncounted(target, check).await.map_err(|_| MoveError::Stopping.to_string())??;
     Ok(Leaving { attempt, partition, leadership, replica, log: guard, features })
 }
 

@@ -76,6 +76,10 @@ impl PopLeader {
             match overflow {
                 None => break (count, body, 0),
                 Some((_, bytes)) if count == 0 && bytes <= BODY_BYTES_MAX => {
+                    // The repeated call takes the records back from a queue that has moved.
+                    if queue.is_closed() {
+                        return Err(ErrorCode::NotLeaderOrFollower.into());
+                    }
                     queue.cancel(receipt);
                     break (0, body, bytes as u32);
                 }

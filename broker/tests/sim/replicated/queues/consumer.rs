@@ -23,6 +23,7 @@ use wire::kafka::{ErrorCode, Request, Str, Uuid};
 use super::super::clients::{RoutingClient, TOPIC};
 use super::super::inspect::partition_id;
 use super::history::{Acknowledgement, Call, Delivery, Outcome, RecordId, number_of};
+use super::owners::OwnerId;
 use super::{POLL_INTERVAL, Workload, until};
 use crate::client::Client;
 use crate::workload::consumer::concat_records;
@@ -32,6 +33,8 @@ const CONSUMERS_PER_PARTITION: usize = 2;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait for a response. It outlasts most pauses, so that deposed leaders get to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The broker counts locks in whole milliseconds.
+const LOCK_ROUNDING: Duration = Duration::from_millis(2);
 /// One in this many records is released by every consumer, until the faults are healed.
 const RECORDS_PER_POISON: usize = 23;
 
@@ -284,7 +287,9 @@ impl Consumer {
         self.workload.shared.notice_response::<R>(sent, matches!(response, Ok(Ok(_))));
         let call = |(index, first)| {
             let last = history.borrow_mut().owners.after_response(node, self.name(), index);
-            (index, Call { sent, received: reactor::now(), owners: first..=last })
+            let owners =
+                if self.workload.plan.is_fault_free { OwnerId::default()..=OwnerId::default() } else { first..=last };
+            (index, Call { sent, received: reactor::now(), owners })
         };
         (response.ok().and_then(Result::ok), before.into_iter().map(call).collect())
     }
@@ -334,10 +339,18 @@ impl Consumer {
     ) {
         let mut history = self.workload.history.borrow_mut();
         let deliveries = history.groups[self.group].deliveries();
+        // One expired lock fails all acknowledgements for its partition.
+        let may_have_expired = |(position, _): &&(Position, Outcome)| {
+            deliveries[session.held[position].delivery].call.sent + self.lock() <= reactor::now() + LOCK_ROUNDING
+        };
+        let late: BTreeSet<i32> = due.iter().filter(may_have_expired).map(|(position, _)| position.0).collect();
         for (position, outcome) in due.iter().copied() {
             let (code, held) = (codes.get(&position.0).copied(), session.held.get_mut(&position).unwrap());
             tracing::info!(group = self.name(), ?position, ?outcome, code, "acknowledged");
             if code == Some(ErrorCode::InvalidRecordState.code()) {
+                if !late.contains(&position.0) {
+                    self.workload.shared.notice(format_args!("the lock of {position:?} was lost"));
+                }
                 self.workload.count("acknowledgements refused", 1);
                 continue;
             }

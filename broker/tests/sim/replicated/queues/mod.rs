@@ -92,11 +92,12 @@ pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) -> Counts {
     run_plan(Plan::random(seed), injected, async |_, faults| faults.inject_random().await)
 }
 
-/// Runs one seed in which moves are the only disturbance. They release locks, so records may be delivered again.
+/// Runs one seed in which moves are the only disturbance.
 pub(super) fn run_fault_free(seed: u64, injected: Option<InjectedBug>) -> Counts {
     let random = Plan::random(seed);
     let plan = Plan {
         moves: Moves::constant(seed),
+        is_fault_free: true,
         ttl: random.ttl,
         has_transactions: random.has_transactions,
         groups: random.groups,

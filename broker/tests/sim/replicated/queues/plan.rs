@@ -22,6 +22,8 @@ pub(super) struct Plan {
     pub(super) seed: u64,
     pub(super) nodes: usize,
     pub(super) moves: Moves,
+    /// Whether moves are the only disturbance. Each queue must then behave as if it had one owner throughout.
+    pub(super) is_fault_free: bool,
     pub(super) partitions: i32,
     pub(super) replicas: i16,
     /// The topic's `message.ttl.ms`. Every group then has a dead-letter topic, which shows what has expired.
@@ -80,6 +82,7 @@ impl Plan {
             has_resets: false,
             has_reassignments: false,
             moves: Moves::default(),
+            is_fault_free: false,
             changes_order: false,
             corrupts_state: false,
             placement: &[],
@@ -117,6 +120,7 @@ impl Plan {
             has_dead_letter_outages: random.one_in(2),
             has_resets: !allows_unclean && random.one_in(3),
             moves: Moves::random(seed),
+            is_fault_free: false,
             has_reassignments: nodes > 1 && !allows_unclean && random.one_in(4),
             changes_order: Random::new(seed, "changes order").one_in(3),
             corrupts_state: false,

@@ -87,9 +87,11 @@ async fn describe_on_leader(caller: Caller, DescribeOnLeader(request): DescribeO
     })
     .await;
     let id = PartitionId { topic: topic.id, index: access.index };
-    let features = Features::of(&caller.context)
-        .ok_or_else(|| CommandError::new(ErrorCode::BrokerNotAvailable, "The shard is stopping."))?;
-    let describing = query::describe(&features, id, request.offset, filters);
+    let offset = request.offset;
+    let describing = caller.context.on_owner_cancelable(id, move |owner| async move {
+        let features = Features::of(&owner).ok_or(ErrorCode::BrokerNotAvailable)?;
+        query::describe(&features, id, offset, filters).await
+    });
     let described = (reactor::timeout(RECORD_STATE_TIMEOUT, Box::pin(describing)).await)
         .unwrap_or(Err(ErrorCode::RequestTimedOut))
         .map_err(|code| CommandError::new(code, "The state of the record is unavailable."))?;
