@@ -171,6 +171,16 @@ class Console(ConsoleTestCase):
         expect(self.page.get_by_role("img", name="6 out of sync")).to_be_visible()
         self.check_accessibility("node-down")
 
+    def test_overview_lists_topics_with_a_single_copy(self) -> None:
+        nodes = self.spawn_cluster({"cores": 1, "console.listener.name": "PLAINTEXT"}, {})
+        await_ready(nodes)
+        cli_json_lines(nodes[0], "topic create replicated")
+        cli_json_lines(nodes[0], "topic create fragile --replicas 1")
+        self.open_console(nodes[0])
+        expect(self.rows("Topics with a single copy")).to_have_text(["fragile"])
+        self.page.set_viewport_size({"width": 340, "height": 860})
+        self.check_accessibility("single-copy")
+
     def test_every_page_shows_the_verdict_during_an_outage(self):
         nodes = self.spawn_cluster({"cores": 1, "console.listener.name": "PLAINTEXT"}, {"min.insync.replicas": 3})
         await_ready(nodes)
@@ -434,7 +444,7 @@ class Console(ConsoleTestCase):
         self.open_console(node)
         self.assert_shows("Overview")
         self.navigate("queues")
-        self.run_action("Create", group=MARKUP, topic="orders")
+        self.run_action("Create", group=MARKUP, topic="orders", no_dead_letters=True)
         settle(node, MARKUP, "orders", 2)
         self.navigate("groups")
         self.page.get_by_role("link", name=MARKUP).click()
