@@ -20,6 +20,8 @@ pub struct DiskSample {
     pub usable_bytes: u64,
     /// The size of the broker's partitions.
     pub records_bytes: u64,
+    /// The size of the commit logs on this disk. They grow on demand, up to a limit.
+    pub commit_log_bytes: u64,
     /// How much the partitions can grow at their current rates before retention removes as much as is added.
     pub growth_limit_bytes: u64,
 }
@@ -38,7 +40,7 @@ pub struct Filling {
     pub since_ms: i64,
     pub full_in_seconds: u64,
     pub bytes_per_second: u64,
-    /// Whether partitions account for less than half of the growth.
+    /// Whether partitions and commit logs account for less than half of the growth.
     pub is_external: bool,
 }
 
@@ -70,7 +72,8 @@ impl DiskForecast {
         let used_bytes = first.usable_bytes.checked_sub(latest.usable_bytes).filter(|bytes| *bytes > 0)?;
         let bytes_per_ms = used_bytes as f64 / (latest.at_ms - first.at_ms).max(1) as f64;
         let full_in_ms = (latest.usable_bytes as f64 / bytes_per_ms) as i64;
-        let is_external = latest.records_bytes.saturating_sub(first.records_bytes) < used_bytes / 2;
+        let own_bytes = |sample: DiskSample| sample.records_bytes + sample.commit_log_bytes;
+        let is_external = own_bytes(latest).saturating_sub(own_bytes(first)) < used_bytes / 2;
         let is_limited = !is_external && latest.growth_limit_bytes < latest.usable_bytes;
         (!is_limited && full_in_ms <= HORIZON_MS_MAX.min(EXTRAPOLATION_FACTOR * trend_ms)).then_some(
             Filling {
@@ -97,7 +100,8 @@ mod tests {
             let records_bytes = used(at_s) * 1_000_000;
             let usable_bytes = DISK_BYTES - records_bytes;
             let at_ms = at_s as i64 * 1000;
-            disk.observe(DiskSample { at_ms, usable_bytes, records_bytes, growth_limit_bytes }, 60_000)
+            let sample = DiskSample { at_ms, usable_bytes, records_bytes, commit_log_bytes: 0, growth_limit_bytes };
+            disk.observe(sample, 60_000)
         };
         (0..=seconds).step_by(5).map(sample).collect::<Vec<_>>().pop()?
     }
@@ -112,6 +116,24 @@ mod tests {
     fn slow_growth_is_reported_only_once_it_has_lasted() {
         assert_eq!(forecast(150, u64::MAX, |s| 2 * s), None);
         assert_eq!(forecast(2_000, u64::MAX, |s| 2 * s).unwrap().full_in_seconds, 48_000);
+    }
+
+    #[test]
+    fn growing_commit_log_is_not_another_program() {
+        let is_external = |commit_log_rate: u64| {
+            let mut disk = DiskForecast::default();
+            let sample = |at_s: u64| DiskSample {
+                at_ms: at_s as i64 * 1000,
+                usable_bytes: DISK_BYTES - 100_000_000 * at_s,
+                records_bytes: 40_000_000 * at_s,
+                commit_log_bytes: commit_log_rate * at_s,
+                growth_limit_bytes: DISK_BYTES / 10,
+            };
+            let filling = (0..=200).step_by(5).filter_map(|at_s| disk.observe(sample(at_s), 60_000));
+            filling.map(|filling| filling.is_external).max()
+        };
+        assert_eq!(is_external(60_000_000), None, "retention will limit it");
+        assert_eq!(is_external(0), Some(true));
     }
 
     #[test]

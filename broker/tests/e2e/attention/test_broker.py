@@ -212,10 +212,8 @@ class Disk(MqttCase):
         self.cluster.cli("topic", "create", "limited", "-p", 1, *limits)
         self.cluster.cli("topic", "create", "unlimited", "-p", 1)
         self.repeat(lambda: self.cluster.cli("produce", topics[-1], stdin=f"{os.urandom(250_000).hex()}\n"), 0.3)
-        # The commit log grows by 16 MiB on first use. At 1 MB/s, that is half of the growth in the forecast's first
-        # window of 21 s, so it briefly lists the disk as filling outside of topics.
-        time.sleep(10 * AFTER_SECONDS)
-        deadline = time.monotonic() + 10 * AFTER_SECONDS
+        # The commit log grows by 16 MiB on first use, which is half of the growth in the forecast's first window.
+        deadline = time.monotonic() + 20 * AFTER_SECONDS
         while time.monotonic() < deadline:
             self.assertEqual(self.entries(name), [])
             time.sleep(1)
