@@ -70,10 +70,11 @@ settings! {
     pub struct LogSettings in LOG {
         /// The default number of partitions for new topics.
         "num.partitions" => num_partitions: i32 = Some("1"), check: Check::AtLeast(1);
-        /// The default replication factor for new topics, capped at the number of nodes. A standalone node
-        /// does not start if this is set above 1.
+        /// The default replication factor for new topics, capped at the number of nodes. A capped topic gets
+        /// the other replicas as nodes join. A standalone node does not start if this is set above 1.
         "default.replication.factor" => default_replication_factor: i16 = Some("3"), check: Check::AtLeast(1);
-        /// Whether a topic is created automatically when a client first uses it.
+        /// Whether a topic is created automatically when a client first uses it. This stops at half of the
+        /// partition limit.
         "auto.create.topics.enable" => auto_create_topics: bool = Some("true");
         /// Whether a new topic is packed onto one shard of each disk, and a shard that stays near a limit moves
         /// partitions to idler shards. If false, new topics are spread over all shards, and partitions move only
@@ -206,6 +207,9 @@ settings! {
         /// Individual topics can also be created with durability=memory.
         "durability" => durability: Durability = Some("fsync"), check: Check::OneOf(Durability::WORDS),
             scope: Scope::ClusterWide, unsupported: UNSUPPORTED_DEFAULT_DURABILITY;
+        /// Whether topics without delay.enable treat x-delay, x-delay-level and x-deliver-at as ordinary headers by
+        /// default, instead of rejecting a record that asks for a delay.
+        "delay.headers.ignore" => ignores_delay_headers: bool = Some("false"), scope: Scope::ClusterWide;
         /// How long the state of an idle idempotent producer is retained.
         "producer.id.expiration.ms" => producer_id_expiration_ms: i32 = Some("86400000"), check: Check::AtLeast(1),
             scope: Scope::ClusterWide;

@@ -74,7 +74,7 @@ settings! {
         /// takes about 120 bytes per partition that it writes to, until it has been idle for
         /// producer.id.expiration.ms. As this memory fills, idle producers expire early, but not before 15
         /// minutes. When it is full, new producers get POLICY_VIOLATION. Both affect the clients that use the
-        /// most first. If not set, it is derived from memory.bytes.
+        /// most first. The shards of a node pool this memory. If not set, it is derived from memory.bytes.
         "producer.state.bytes" => producer_state_bytes: u64 = Some("25165824"), check: Check::AtLeast(1_048_576);
         /// With several log.dirs, a disk goes offline until the next restart if it completes no write for this long.
         "log.dir.io.timeout.ms" => disk_timeout_ms: u64 = Some("30000"), check: Check::Between(1000, 86_400_000);
@@ -89,7 +89,7 @@ settings! {
         /// The maximum number of partitions per shard. Creating more fails with POLICY_VIOLATION. Memory use,
         /// startup time and checkpoint time grow with the number of non-empty partitions. If not set, a
         /// standalone node accepts one partition per 8 KiB of its memory limit, and a cluster of three nodes one
-        /// per 16 KiB.
+        /// per 16 KiB. Stored queues then count as several partitions.
         "shard.partitions.max" => shard_partitions_max: Option<u64> = None, check: Check::AtLeast(1);
         /// Whether the commit log, compaction, the scrubber and reads of old records use O_DIRECT. If not set, they
         /// do if the file systems of all directories support it. With true, the broker does not start otherwise.
@@ -103,9 +103,9 @@ settings! {
         "storage.segment.writes" => segment_writes: SegmentWritesSetting = Some("auto"),
             check: Check::OneOf(SegmentWritesSetting::WORDS);
         /// Whether the broker may initialize an empty log.dirs as a new data directory. An unmounted disk
-        /// also looks empty, so set this to false once the broker has data: it then fails to start if the
-        /// data is missing.
-        "storage.new" => allow_new_data_dir: bool = Some("true");
+        /// also looks empty. By default it may, unless it is a systemd service that has used the directory
+        /// before. Elsewhere, set this to false once the broker has data.
+        "storage.new" => allow_new_data_dir: Option<bool> = None;
         /// Whether retention and compaction delete records. If false, all records are kept regardless of
         /// topic settings, even when the disk is full. Intended for a broker that runs on a restored backup.
         "storage.retention" => retention: bool = Some("true");
@@ -114,7 +114,7 @@ settings! {
         "storage.volatile" => volatile: bool = Some("false");
         /// How produced batches are validated. full: every record is validated, as in Kafka. header: only the
         /// batch header and CRC are validated, so a faulty or malicious client can store malformed records.
-        /// Compacted topics are always fully validated.
+        /// Topics without delay.enable then also ignore delay headers. Compacted topics are always fully validated.
         "record.validation" => record_validation: RecordValidation = Some("full"),
             check: Check::OneOf(RecordValidation::WORDS);
     }

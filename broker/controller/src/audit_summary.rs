@@ -99,6 +99,7 @@ fn describe_record(image: &MetadataImage, record: &Record) -> Option<String> {
         | Record::Liveness { .. }
         | Record::LogStart { .. }
         | Record::UnprovenElection { .. }
+        | Record::WantedReplicas { .. }
         | Record::Loss(_)
         | Record::Disks { .. }
         | Record::Remote(_)

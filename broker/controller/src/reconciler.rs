@@ -4,6 +4,7 @@
 //! - moves replicas off nodes that are being decommissioned or have long been down;
 //! - recreates the partitions of memory topics as soon as their node is fenced;
 //! - grows and shrinks the replica sets of internal topics with the cluster;
+//! - adds replicas to topics whose replication factor was capped at the number of nodes;
 //! - starts unclean elections for topics that allow them;
 //! - raises the cluster version once all nodes have supported it for long enough.
 
@@ -43,14 +44,18 @@ struct Worklist {
     /// The nodes that are long down, have lost their disk or accept no replicas. The list of topics is rebuilt
     /// when these change.
     unfit_nodes: Vec<NodeId>,
+    /// The number of nodes that accept replicas. The list is also rebuilt when this changes.
+    assignable_nodes: usize,
     topics: BTreeSet<Str>,
 }
 
 impl Worklist {
     /// Adds `topic` to the list or removes it, according to its current state.
     fn update(&mut self, topic: &Topic) {
+        let min_replicas = self.assignable_nodes.min(topic.wanted_replicas.into());
         let may_need_work = |partition: &Partition| {
             partition.reassignment.is_some()
+                || partition.replicas.len() < min_replicas
                 || (partition.leader.is_none() && topic.config.unclean_leader_election)
                 || partition.replicas.iter().any(|replica| self.unfit_nodes.contains(&replica.node))
                 || partition.replicas.iter().all(|replica| !replica.in_sync)
@@ -125,8 +130,13 @@ impl Reconciler {
                 || controller_state.long_down.contains(&node.id)
         };
         let unfit_nodes: Vec<NodeId> = image.nodes().filter(is_unfit).map(|node| node.id).collect();
-        if self.worklist.as_ref().is_none_or(|worklist| worklist.unfit_nodes != unfit_nodes) {
-            let worklist = self.worklist.insert(Worklist { unfit_nodes, topics: BTreeSet::new() });
+        let assignable_nodes = image.assignable_nodes().count();
+        let is_current = |worklist: &Worklist| {
+            worklist.unfit_nodes == unfit_nodes && worklist.assignable_nodes == assignable_nodes
+        };
+        if !self.worklist.as_ref().is_some_and(is_current) {
+            let worklist =
+                self.worklist.insert(Worklist { unfit_nodes, assignable_nodes, topics: BTreeSet::new() });
             image.topics().for_each(|topic| worklist.update(topic));
         }
     }
@@ -268,8 +278,12 @@ fn corrected_target(
             && image.live_leader(partition).is_some();
         is_long_down || rejects_replicas(node)
     };
-    let min_replicas = internal_topic::configured_layout(&topic.name, config, image)
-        .map_or(0, |(_, replicas)| replicas as usize);
+    let min_replicas = match internal_topic::configured_layout(&topic.name, config, image) {
+        Some((_, replicas)) => replicas as usize,
+        // A restore fills the replicas that exist when it starts.
+        None if topic.config.is_restoring() || image.live_leader(partition).is_none() => 0,
+        None => usize::from(topic.wanted_replicas),
+    };
     if partition.reassignment.is_none()
         && partition.replicas.len() >= min_replicas
         && !partition.replicas.iter().any(|replica| must_replace(&replica.node))

@@ -302,6 +302,7 @@ impl<'a> ImageBuilder<'a> {
             Record::UnprovenElection { topic, index, epoch } => {
                 self.partition_mut(Uuid(*topic), *index)?.unproven_epoch = LeaderEpoch(*epoch);
             }
+            Record::WantedReplicas { topic, count } => self.touch(Uuid(*topic))?.wanted_replicas = *count,
             Record::Loss(record) => Arc::make_mut(&mut self.image.losses).apply(record),
             Record::Registration(registration) => {
                 self.node_or_insert(registration.node, true).registration = Some((**registration).clone());
@@ -403,6 +404,7 @@ impl<'a> ImageBuilder<'a> {
             id,
             name: Str::from(name.to_owned()),
             internal: topic_name::is_internal(name),
+            wanted_replicas: 0,
             partitions: Vec::with_capacity(1),
             overrides: Arc::clone(&self.image.override_sets.empty),
             config: Arc::clone(&self.image.default_config),

@@ -48,6 +48,9 @@ pub struct Topic {
     pub name: Str,
     /// Whether this is an internal topic such as `__consumer_offsets`.
     pub internal: bool,
+    /// The replication factor to which the partitions grow as nodes join, or 0. Only a topic whose factor was capped at
+    /// the number of nodes has one.
+    pub wanted_replicas: u16,
     /// The partitions, ordered by index. A [view](crate::view_topic) has none.
     pub partitions: Vec<Partition>,
     /// The settings that were set explicitly on the topic.
@@ -447,6 +450,13 @@ impl MetadataImage {
     /// Looks up a topic by id, without authorization.
     pub fn topic_by_id(&self, id: &Uuid) -> Option<&Arc<Topic>> {
         self.topics.by_id(id)
+    }
+
+    /// Returns whether the delay headers are ordinary ones for a topic without `delay.enable`. The change that opens the
+    /// gate also stores the setting on the existing topics, so both must come from one image.
+    pub fn ignores_delay_headers(&self, topic: &Uuid) -> bool {
+        !crate::version::REJECTED_DELAYS.is_open(self)
+            || self.topic_by_id(topic).is_some_and(|topic| topic.config.ignores_delay_headers)
     }
 
     /// Returns the id and partition count of each topic in the order of the ids' bytes, starting at `first`

@@ -227,6 +227,13 @@ pub enum Record {
     Loss(Box<loss::LossRecord>),
     /// Changes a grant, a disabled user or the owner of a forward.
     Access(Box<access::AccessRecord>),
+    /// Sets [`Topic::wanted_replicas`](crate::image::Topic::wanted_replicas).
+    WantedReplicas {
+        /// The topic id.
+        topic: TopicIdBytes,
+        /// The replication factor, or 0 to keep the current replicas.
+        count: u16,
+    },
 }
 
 impl Record {
@@ -257,6 +264,7 @@ impl Record {
             | Self::Liveness { .. }
             | Self::LogStart { .. }
             | Self::UnprovenElection { .. }
+            | Self::WantedReplicas { .. }
             | Self::LostDisk { .. }
             | Self::Disks { .. }
             | Self::RemoveNode { .. }

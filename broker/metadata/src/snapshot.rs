@@ -99,6 +99,9 @@ fn topic_records(topic: &Topic) -> Vec<Record> {
         index: partition.index,
         epoch: partition.unproven_epoch.0,
     }));
+    if topic.wanted_replicas > 0 {
+        records.push(Record::WantedReplicas { topic: id, count: topic.wanted_replicas });
+    }
     records.extend(topic.overrides.iter().map(|(name, value)| Record::TopicConfig {
         topic: id,
         name: name.clone(),

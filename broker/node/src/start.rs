@@ -19,12 +19,14 @@ mod disk_watchdog;
 pub mod error;
 pub(crate) mod io_backend;
 mod joining;
+mod known_data;
 mod layout;
 mod log_exchange;
 mod moves;
 mod object_storage;
 mod observe;
 mod offset_reservations;
+mod pooled_budgets;
 mod producer_expiry;
 mod replicas;
 mod shard_counts;
@@ -188,7 +190,8 @@ impl Broker {
     }
 
     /// Finishes in-flight requests, completes writeback and a checkpoint, and waits for all threads to exit.
-    pub fn stop(self) {
+    /// Returns `false` if a cluster node could not finish its handover.
+    pub fn stop(self) -> bool {
         self.threads.set_phase(Phase::Stopping);
         self.started.stop_shards();
         for shard in self.threads.shards {
@@ -202,6 +205,7 @@ impl Broker {
         if let Some(admin) = self.threads.admin {
             admin.join();
         }
+        !self.started.has_failed_handover.load(std::sync::atomic::Ordering::SeqCst)
     }
 }
 
@@ -260,6 +264,10 @@ struct SystemThreads {
 }
 
 impl Spawner for SystemThreads {
+    fn confirm_cluster(&self, config: &BrokerConfig, cluster_id: &str) -> Result<(), StartError> {
+        known_data::Marker::find(config).map_or(Ok(()), |marker| marker.confirm(cluster_id))
+    }
+
     fn set_phase(&self, phase: Phase) {
         if let Some(admin) = &self.admin {
             admin.set_phase(phase);

@@ -3,6 +3,7 @@
 //! The slower suites are separate targets in `stress/`, which `.ci/long` runs.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
 
+mod address_shares;
 mod amqp;
 mod async_durability;
 mod async_replication;
@@ -37,12 +38,14 @@ mod moved_queues;
 mod mqtt;
 mod namespaces;
 mod peer_sockets;
+mod pooled_budgets;
 mod ports;
 mod protocol;
 mod queues;
 mod quotas;
 mod shards;
 mod shutdown;
+mod storage_defaults;
 mod streams_groups;
 mod tiering;
 mod timers;

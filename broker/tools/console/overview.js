@@ -116,6 +116,10 @@ export function overview() {
     { key: "reason", show: (row) => h("span", { class: "wrapped" }, row.reason) },
   ]);
   slowPaths.hidden = true;
+  const singleCopies = table("Topics with a single copy", [{ key: "topic", show: (row) => link("topics", row.topic) }], {
+    tools: [h("small", {}, "A failed node loses their records. To add replicas, run corelane cluster balance --replicas N.")],
+  });
+  singleCopies.hidden = true;
   const busiest = table(
     "Busiest topics",
     [{ key: "topic", show: (row) => link("topics", row.topic) }, ...RATE_COLUMNS],
@@ -149,6 +153,9 @@ export function overview() {
       Topics: [count(status.topics), asyncTopics],
       Partitions: [count(status.partitions), internal],
       Groups: count(status.groups),
+      ...(status.single_copy_topics > 0 && {
+        "Topics with a single copy": h("span", { class: "warning" }, count(status.single_copy_topics)),
+      }),
       ...forwardTiles(status.forwards),
     });
     showStatus(status);
@@ -164,6 +171,8 @@ export function overview() {
     const taken = status.brokers.flatMap((row) => (row.slow_paths ?? []).map((path) => ({ broker: row.broker, ...path })));
     slowPaths.hidden = !taken.length;
     slowPaths.show(taken);
+    singleCopies.hidden = !status.single_copy_topics;
+    singleCopies.show((status.single_copy_topic_names ?? []).map((topic) => ({ topic })));
     cores.show(status.cores);
     busiest.hidden = !status.busiest_topics;
     busiest.show(status.busiest_topics ?? []);
@@ -182,6 +191,7 @@ export function overview() {
         charts.map(([node]) => node),
       ),
       brokers,
+      singleCopies,
       slowPaths,
       h("div", { class: "charts" }, busiest, cores),
     ],

@@ -86,6 +86,8 @@ messages! {
         is_async: bool [9+ tag 10001 ignorable],
         /// Corelane extension: whether the topic or its queue has `replication=async`. It requires `mark_views`.
         has_async_replication: bool [9+ tag 10002 ignorable],
+        /// Corelane extension: whether the topic has `durability=memory`. It requires `mark_views`.
+        is_in_memory: bool [9+ tag 10003 ignorable],
     }
 
     /// The leader and replicas of one partition.

@@ -13,6 +13,7 @@ use broker_controller::commands::alter_configs::{AlterConfigs, ConfigChange, Con
 use broker_controller::commands::alter_user::check_user_name;
 use broker_controller::commands::create_topic::CreateTopic;
 use broker_controller::commands::messaging::{ChangeDefinitions, VhostChange};
+use broker_controller::commands::wanted_replicas;
 use broker_controller::limits::{ATTRIBUTES_BYTES_MAX, TOPIC_PARTITIONS_MAX, USERS_MAX, VHOSTS_MAX};
 use broker_metadata::access::AccessRecord;
 use broker_metadata::client_quotas::{EntityPart, Quota, QuotaEntity};
@@ -111,7 +112,8 @@ pub(crate) fn command(mut definition: Definition, origin: Origin) -> Decide<Outc
     })
 }
 
-/// Creates a topic with exactly the given settings, and with no more replicas than there are nodes. Returns its id.
+/// Creates a topic with exactly the given settings, and with no more replicas than there are nodes. It gets
+/// the others when nodes join. Returns its id.
 pub(crate) fn create_topic(
     context: &mut CommandContext<'_>,
     topic: &TopicDefinition,
@@ -127,6 +129,7 @@ pub(crate) fn create_topic(
     };
     context.partitions_left = TOPIC_PARTITIONS_MAX;
     let Decision { mut records, response } = command.decide(context)?;
+    wanted_replicas::record_if_capped(context.image, &mut records, topic.replication_factor);
     // The defaults of a namespace could shorten the topic's retention.
     records.retain(
         |record| !matches!(record, Record::TopicConfig { name, .. } if !topic.configs.contains_key(name)),

@@ -141,6 +141,7 @@ impl Plan {
         records.extend(created.records.into_iter().map(|record| match record {
             Record::Topic { name, .. } => Record::Topic { topic: id, name },
             Record::TopicConfig { name, value, .. } => Record::TopicConfig { topic: id, name, value },
+            Record::WantedReplicas { count, .. } => Record::WantedReplicas { topic: id, count },
             Record::Partition { index, mut state, .. } => {
                 state.leader_epoch = leader_epoch;
                 Record::Partition { topic: id, index, state }

@@ -18,7 +18,7 @@ use super::new_partitions::{
     Assignments, bounded_partition_work, check_limits, manual_assignment, partition_records,
     round_robin_assignment,
 };
-use super::{memory_topics, views};
+use super::{memory_topics, views, wanted_replicas};
 use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult, Mode};
 use crate::random;
 
@@ -146,6 +146,12 @@ pub(super) fn create_near(
         memory_topics::is_requested(topic),
         replicas,
     ));
+    // Internal topics follow their own settings instead.
+    let has_default_factor = topic.replication_factor == -1 && topic.assignments.is_empty();
+    if has_default_factor && !memory_topics::is_requested(topic) && !topic_name::is_internal(name) {
+        let wanted = context.config.log.default_replication_factor;
+        wanted_replicas::record_if_capped(context.image, &mut records, wanted);
+    }
     records.extend(overrides.iter().map(|(name, value)| Record::TopicConfig {
         topic: id.0,
         name: name.clone(),
@@ -208,7 +214,7 @@ fn assign_replicas(context: &CommandContext<'_>, topic: &CreateTopic) -> Result<
     let mut factor = usize::try_from(factor).unwrap_or(1);
     // Kafka fails whenever the replication factor exceeds the number of brokers. Corelane fails only if the
     // client asked for that factor explicitly, or if no node is available. For the default factor and for
-    // internal topics, it lowers the factor to the number of nodes.
+    // internal topics, it lowers the factor to the number of nodes, until further nodes join.
     if factor > nodes {
         if nodes == 0 || (!topic_name::is_internal(&topic.name) && topic.replication_factor != -1) {
             let shards = context.image.broker_ids(context.image.local_node()).is_per_shard();

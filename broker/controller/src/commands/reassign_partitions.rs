@@ -6,11 +6,13 @@ use std::collections::BTreeSet;
 use broker_metadata::image::MetadataImage;
 use broker_metadata::partition::Partition;
 use broker_metadata::reassignment::PartitionChanges;
+use broker_metadata::records::Record;
 use broker_metadata::view::{Operation, PartitionAccess, TopicRef};
 use tracing::warn;
 use wire::kafka::{ErrorCode, Uuid};
 
 use super::new_partitions::manual_assignment;
+use super::wanted_replicas;
 use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult, Mode, Outcomes};
 
 /// Actions by topic id and partition index. They form one batch of records, so each topic is copied only
@@ -43,6 +45,7 @@ impl Command for ReassignPartitions {
         let (mut changes, mut seen, view) =
             (PartitionChanges::new(context.image), BTreeSet::new(), context.image.operator_view());
         let mut forced = Vec::new();
+        let mut lowered = BTreeSet::new();
         let decide_one = |(topic, index, action): &(Uuid, i32, PartitionAction)| {
             let access = PartitionAccess {
                 topic: TopicRef::Id(*topic),
@@ -61,6 +64,12 @@ impl Command for ReassignPartitions {
                 (matches!(action, PartitionAction::ElectUnclean(_)) && after != *partition)
                     .then_some((&found_topic.name, *index)),
             );
+            if matches!(action, PartitionAction::Reassign(_))
+                && wanted_replicas::is_overridden(found_topic, partition, &after)
+                && lowered.insert(topic.0)
+            {
+                changes.records.push(Record::WantedReplicas { topic: topic.0, count: 0 });
+            }
             changes.update(*topic, partition, after);
             Ok(())
         };
@@ -157,7 +166,7 @@ mod tests {
     use broker_config::{BrokerConfig, Settings};
     use broker_metadata::image::LocalContext;
     use broker_metadata::records::registration::NodeRegistration;
-    use broker_metadata::records::{PartitionRecord, Record};
+    use broker_metadata::records::PartitionRecord;
     use broker_metadata::session::Session;
 
     const TOPIC: Uuid = Uuid([1; 16]);

@@ -152,6 +152,7 @@ fn records_keep_their_format() {
         Record::UnprovenElection { topic, index: 1, epoch: 7 },
         Record::Loss(Box::new(LossRecord::Clear)),
         AccessRecord::Disabled { user: "bob".into(), is_disabled: true }.into(),
+        Record::WantedReplicas { topic, count: 3 },
     ];
     assert_variants!("record", [samples(), quota_and_group_samples(), others].concat());
     let kinds = [OperationKind::Create, OperationKind::Check, OperationKind::Delete, OperationKind::Restore];

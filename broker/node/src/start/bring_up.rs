@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender, bounded};
@@ -47,6 +48,11 @@ pub(super) trait Spawner {
         Ok(())
     }
 
+    /// Checks and records to which cluster the data directory belongs, before any shard starts.
+    fn confirm_cluster(&self, _config: &BrokerConfig, _cluster_id: &str) -> Result<(), StartError> {
+        Ok(())
+    }
+
     /// Starts the control plane.
     fn start_control(&mut self, control: ControlPlane) -> Result<(), StartError>;
 
@@ -68,6 +74,8 @@ pub(super) struct Started {
     #[cfg_attr(not(feature = "simulator"), allow(dead_code))]
     // Only the simulator uses this; real threads are joined through their own handles.
     pub(super) control: ControlClient,
+    /// See [`ShardSetup::has_failed_handover`].
+    pub(super) has_failed_handover: Arc<AtomicBool>,
     stops: Vec<Sender<()>>,
     disks: Disks,
 }
@@ -133,12 +141,14 @@ pub(super) async fn bring_up(
     let ShardSetups { mut setups, stops, scrapes, channels } =
         shard_setups(&config, &disks, &mut control, &addresses, &security, shards, open_bucket)?;
     setups[0].definitions.set(Some(definitions));
+    let has_failed_handover = Arc::clone(&setups[0].has_failed_handover);
     spawner.start_admin(&control, scrapes)?;
     spawner.start_control(control)?;
     if let Some(joined) = &joined {
         image = joined.wait_for_registration(&mut setups).await?;
         shard_counts::warn_about_mismatches(&image);
     }
+    spawner.confirm_cluster(&config, image.cluster_id())?;
     let catalog = Arc::new(layout::catalog(&image));
     layout::adopt_replacements(&mut disks, &image).await?;
     layout::redistribute_logs(&config, &mut disks, &image, &catalog).await?;
@@ -157,7 +167,7 @@ pub(super) async fn bring_up(
         spawner.set_phase(Phase::Importing);
         channels.open_listeners().await?;
     }
-    Ok(Started { recovered, control: client, stops, disks })
+    Ok(Started { recovered, control: client, has_failed_handover, stops, disks })
 }
 
 /// Opens and locks the node's directories. A `commit.log.dir` that is the data directory is treated as unset.
@@ -211,6 +221,7 @@ fn shard_setups(
     let bucket = super::object_storage::open(config, count, open_bucket)?;
     let client_key_hasher = ClientKeyHasher::new(reactor::random_u64());
     let shutdown_barrier = ShutdownBarrier::default();
+    let has_failed_handover = Arc::<AtomicBool>::default();
     let node_wide = NodeWide::default();
     let mesh_ends = mesh::shared::<MeshCall>(count, limits::shared_calls_max(count));
     let produce_mesh_ends = mesh::pairwise::<ProduceCall>(count, limits::produce_calls_max(count));
@@ -249,6 +260,7 @@ fn shard_setups(
             listen: listen_rx,
             listening: listening_tx.clone(),
             stop,
+            has_failed_handover: Arc::clone(&has_failed_handover),
         });
         stops.push(stop_tx);
         scrapes.push(scrape_tx);

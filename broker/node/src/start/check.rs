@@ -92,7 +92,7 @@ pub(super) async fn check_data_origin(config: &BrokerConfig) -> Result<(), Start
     let has = async |dir: &Path, name| fs::exists(&dir.join(name)).await.unwrap_or(false);
     let (data, commit_logs) = (config.data_dir(), config.commit_log_dir());
     let is_new = !has(data, "format").await;
-    if is_new && !config.store.allow_new_data_dir {
+    if is_new && config.store.allow_new_data_dir == Some(false) {
         return Err(StartError::NoData(data.to_path_buf()));
     }
     // Kafka would fail to start on a directory that contains any of Corelane's files.

@@ -14,11 +14,16 @@ use reactor::{Builder, SlowPath};
 use storage::{DiskStatus, StorageError};
 
 use super::error::StartError;
+use super::known_data::Marker;
 use crate::machine::shard_count;
 
 /// Checks all of the node's directories as [`prepare`] does, that they have this build's format, and that
 /// `log.dirs` lists its disks. Returns warnings.
 pub(super) fn prepare_all(config: &mut BrokerConfig) -> Result<Vec<String>, StartError> {
+    let mut warnings = Vec::new();
+    if let Some(marker) = Marker::find(config) {
+        warnings.extend(marker.check_not_emptied(config)?);
+    }
     let (paths, commit_logs) = (config.data_dirs(), config.commit_log_dir().to_path_buf());
     let (data, logs) = (paths[0].clone(), commit_logs.clone());
     let check_formats = move || async move {
@@ -26,11 +31,11 @@ pub(super) fn prepare_all(config: &mut BrokerConfig) -> Result<Vec<String>, Star
         storage::check_compatible(&logs).await
     };
     Builder::new("check").run(check_formats).map_err(StartError::Reactor)??;
-    let mut warnings = prepare(config, "log.dirs", &paths[0])?;
+    warnings.extend(prepare(config, "log.dirs", &paths[0])?);
     if commit_logs != paths[0] {
         warnings.extend(prepare(config, "commit.log.dir", &commit_logs)?);
     }
-    if config.store.allow_new_data_dir && !paths[0].join("format").exists() {
+    if config.store.allow_new_data_dir != Some(false) && !paths[0].join("format").exists() {
         check_space(config, &commit_logs)?;
     }
     if paths.len() == 1 {

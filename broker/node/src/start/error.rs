@@ -108,6 +108,32 @@ pub enum StartError {
          mounted. For a new broker, start once with storage.new=true"
     )]
     NoData(PathBuf),
+    /// The data directory is empty although this service has used it.
+    #[error(
+        "{dir} contains no data, but this service has stored data there; check that the disk is mounted. To start \
+         empty, for example on a new disk, remove {marker}"
+    )]
+    Emptied {
+        /// The first data directory.
+        dir: PathBuf,
+        /// The file that records its use.
+        marker: PathBuf,
+    },
+    /// The data directory belongs to another cluster than when this service last used it.
+    #[error(
+        "{dir} holds the data of cluster {found}, but this service has stored that of cluster {known} there; check \
+         that the right disk is mounted. To use this data instead, remove {marker}"
+    )]
+    OtherData {
+        /// The first data directory.
+        dir: PathBuf,
+        /// The cluster ID in the directory.
+        found: String,
+        /// The cluster ID in the marker.
+        known: String,
+        /// The file that records its use.
+        marker: PathBuf,
+    },
     /// The directory contains Kafka's data.
     #[error(
         "{0} is a Kafka data directory, which Corelane cannot use; choose another directory with --data or \
@@ -187,6 +213,8 @@ impl StartError {
                 _ => false,
             },
             StartError::NoData(_)
+            | StartError::Emptied { .. }
+            | StartError::OtherData { .. }
             | StartError::NoSpace { .. }
             | StartError::Resharding { .. }
             | StartError::Control(_)

@@ -303,6 +303,7 @@ mod tests {
             id: wire::kafka::Uuid::default(),
             name: name.into(),
             internal: false,
+            wanted_replicas: 0,
             partitions: Vec::new(),
             overrides: Arc::new(overrides),
             config,

@@ -90,11 +90,12 @@ fn standalone_node_expands_to_four_nodes_and_is_decommissioned() {
     second.wait_ready();
     let others = [(); 2].map(|()| Broker::launch_joining(&[&second], &[]));
     others.iter().for_each(Broker::wait_ready);
-    assert!(
-        cluster_command_ok(&standalone, &["balance", "--replicas", "3", "--dry-run"])
-            .contains("6 partitions would be reassigned")
-    );
-    cluster_command_ok(&standalone, &["balance", "--replicas", "3"]);
+    eventually("the topic has three replicas", || {
+        let described = standalone.cli().json(&format!("topic describe {TOPIC}"));
+        described["partitions"].as_array().unwrap().iter().all(|it| it["replicas"].as_array().unwrap().len() == 3)
+    });
+    cluster_command_ok(&standalone, &["wait", "--nodes", "4"]);
+    cluster_command_ok(&standalone, &["balance"]);
     eventually("three nodes are voters", || {
         cluster_command_ok(&others[0], &["status"]).matches("observer").count() == 1
     });
@@ -407,8 +408,8 @@ fn standalone_node_with_superseded_corrupt_offset_can_expand() {
     standalone.set(&format!("cluster={},{}", standalone.bootstrap(), second.bootstrap()));
     standalone.restart();
     second.wait_ready();
-    eventually("the offsets partition is replicated", || {
-        cluster_command(&standalone, &["status"]).1.contains("in ISR of 1")
+    eventually("the offsets partition and the topic are replicated", || {
+        cluster_command(&standalone, &["status"]).1.matches("in ISR of 7").count() == 2
     });
     await_committed_offset(&second, 7);
 }

@@ -16,6 +16,7 @@ use wire::kafka::{ErrorCode, Str, Uuid};
 
 use crate::command::{CommandContext, CommandError, DecisionResult};
 use crate::commands::create_topic::{CreateTopic, CreatedTopic, create_near};
+use crate::commands::wanted_replicas;
 use crate::limits::{
     EXCHANGE_DELAY_MS_MAX, QUEUE_BATCH_BYTES_MAX, QUEUE_DEDUP_WINDOW_MS, QUEUE_REPLICAS_MIN,
     QUEUE_SEGMENT_BYTES, STREAM_SEGMENT_BYTES,
@@ -211,14 +212,16 @@ fn create_topic(
     mut settings: Vec<Setting>,
     preferred_shard: Option<ShardAddress>,
 ) -> DecisionResult<CreatedTopic> {
+    // This error is more helpful than that of the partition limit, which a new queue often reaches at the same time.
+    crate::capacity::check_queue_limit(context.image, context.config, 1)?;
     settings.extend([
         ("cleanup.policy", "delete".to_owned()),
         ("compression.type", "producer".to_owned()),
         ("max.message.bytes", QUEUE_BATCH_BYTES_MAX.to_string()),
         ("unclean.leader.election.enable", false.to_string()),
     ]);
-    let default_factor = usize::try_from(context.config.log.default_replication_factor).unwrap_or(1);
-    let factor = default_factor.max(QUEUE_REPLICAS_MIN).min(context.image.assignable_nodes().count()).max(1);
+    let wanted = context.config.log.default_replication_factor.max(QUEUE_REPLICAS_MIN as i16);
+    let factor = context.image.assignable_nodes().count().clamp(1, wanted.unsigned_abs().into());
     let topic = CreateTopic {
         name: name.into(),
         partitions: 1,
@@ -231,5 +234,7 @@ fn create_topic(
             .collect(),
     };
     context.charge_values(topic.configs.iter().map(|(_, value)| value));
-    create_near(context, &topic, preferred_shard)
+    let mut created = create_near(context, &topic, preferred_shard)?;
+    wanted_replicas::record_if_capped(context.image, &mut created.records, wanted);
+    Ok(created)
 }

@@ -335,11 +335,15 @@ impl ReplicaTimers {
         }
         if !image.has_topic(&name) {
             let replicas = source.partitions.first().map_or(1, |first| first.replicas.len());
+            // If the source waits for further nodes, the default makes the parking topic grow with it.
+            let grows = usize::from(source.wanted_replicas) > replicas
+                && context.config.log.default_replication_factor > replicas as i16;
+            let factor = if grows { -1 } else { replicas.min(image.assignable_nodes().count()) as i16 };
             let command = CreateTopic {
                 name: name.as_str().into(),
                 partitions: 1,
                 allows_similar_name: true,
-                replication_factor: replicas.min(image.assignable_nodes().count()) as i16,
+                replication_factor: factor,
                 configs: SETTINGS.map(|(name, value)| (name.into(), Some(value.into()))).into(),
                 ..Default::default()
             };

@@ -1,7 +1,7 @@
 //! `corelane status`: summarizes a cluster's topics, traffic, brokers, disk usage and groups, and reports its
 //! health.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
 use broker_client::connection::Connection;
@@ -9,6 +9,7 @@ use broker_client::error::CliError;
 use broker_client::output::{self, format_size, note, pluralize};
 use broker_client::share_group::GROUP_TYPE;
 use broker_client::{client_settings, cluster, operation};
+use broker_command_line::CommandLine;
 use broker_config::group::FUNCTION_GROUP_SUFFIX;
 use broker_metrics::activity::Rates;
 use broker_operations::forwards::{self, Counts};
@@ -31,6 +32,8 @@ const BUSIEST_TOPICS_MAX: usize = 5;
 const SYMPTOMS_MAX: usize = 10;
 /// The number of asynchronous topics that are named.
 const ASYNC_TOPICS_MAX: usize = 5;
+/// The number of topics with a single copy that are named.
+const SINGLE_COPY_TOPICS_MAX: usize = 20;
 const PROTOCOL_COLUMNS: [&str; 7] = [
     "protocol",
     "in_per_second",
@@ -119,17 +122,44 @@ fn summarize_topics(state: &ClusterState, out: &mut impl Write) -> Result<Value,
         write!(out, "; {} in internal topics", pluralize(internal, "partition"))?;
     }
     writeln!(out)?;
+    let (single_copy_topics, single_copy_topic_names) = summarize_single_copies(state, out)?;
     Ok(json!({
         "cluster": state.id,
         "topics": topics,
         "async_topics": summarize_async_topics(state, "durability", |partition| partition.is_async, out)?,
         "async_replication_topics":
             summarize_async_topics(state, "replication", |partition| partition.has_async_replication, out)?,
+        "single_copy_topics": single_copy_topics,
+        "single_copy_topic_names": single_copy_topic_names,
         "partitions": user,
         "internal_partitions": internal,
         "leaderless": tallies.leaderless.count,
         "under_replicated": tallies.under_replicated.count,
     }))
+}
+
+/// Reports the durable topics of which some partition has one replica, although the cluster has nodes for more. Returns
+/// their number, and the names of the first.
+fn summarize_single_copies<'a>(
+    state: &'a ClusterState,
+    out: &mut impl Write,
+) -> Result<(usize, Vec<&'a str>), CliError> {
+    let hosts = state.nodes.values().filter(|node| !node.is_voter_only).count();
+    let is_single = |it: &PartitionState| hosts > 1 && it.expected_isr == 1 && !it.is_internal && !it.is_in_memory;
+    let listed: BTreeSet<&str> =
+        state.partitions.iter().filter(|it| is_single(it)).map(|it| it.topic.as_str()).collect();
+    // One first partition can stand for those of many topics.
+    let is_mixed = |it: &&PartitionState| it.index == 0 && !is_single(it) && listed.contains(it.topic.as_str());
+    let count = state.count(|it| it.index == 0 && is_single(it)) + state.partitions.iter().filter(is_mixed).count();
+    let count = count.max(listed.len());
+    let names: Vec<&str> = listed.into_iter().take(SINGLE_COPY_TOPICS_MAX).collect();
+    if count > 0 {
+        let more = if count > names.len() { ", ..." } else { "" };
+        writeln!(out, "{} with a single copy: {}{more}", pluralize(count, "topic"), names.join(", "))?;
+        let command = CommandLine::new("corelane cluster balance").option("--replicas", hosts.min(3));
+        writeln!(out, "  to add replicas, run `{command}`")?;
+    }
+    Ok((count, names))
 }
 
 /// Reports the topics whose `setting` is `async`, including the topics of such queues. Returns their number.

@@ -309,8 +309,13 @@ fn submit(server: &str, state: &ClusterState, reassignments: &[Reassignment<'_>]
                     .collect(),
             }
         });
-        let response = Connection::open(server)?
-            .call(&AlterPartitionReassignmentsRequest { topics: topics.collect(), ..Default::default() })?;
+        let request = AlterPartitionReassignmentsRequest {
+            topics: topics.collect(),
+            // The plan must not remove replicas that the controller has added since it was made.
+            allow_replication_factor_change: chunk.iter().any(|it| it.replicas.len() != it.current.replicas.len()),
+            ..Default::default()
+        };
+        let response = Connection::open(server)?.call(&request)?;
         CliError::check(
             || "cannot start further reassignments".to_owned(),
             response.error_code,

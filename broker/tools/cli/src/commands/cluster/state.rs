@@ -122,7 +122,7 @@ pub(crate) struct PartitionState {
     /// The ISR members whose nodes are up.
     in_sync: BTreeSet<i32>,
     /// The expected ISR size. A replica that a reassignment is still adding does not count as missing.
-    expected_isr: usize,
+    pub(crate) expected_isr: usize,
     /// `min.insync.replicas`, capped at the number of replicas.
     min_isr: usize,
 }
@@ -346,7 +346,7 @@ impl ClusterState {
                     is_internal: topic.is_internal,
                     is_async: topic.is_async,
                     has_async_replication: topic.has_async_replication,
-                    is_in_memory: settings.is_some_and(topic_config::is_in_memory),
+                    is_in_memory: topic.is_in_memory || settings.is_some_and(topic_config::is_in_memory),
                     similar: partition.similar_count.max(0) as usize,
                     leader: leader_broker.map_or(-1, |id| self.node(id)),
                     leader_broker,
@@ -513,14 +513,15 @@ impl ClusterState {
     /// Returns the reason why stopping node `id` is unsafe, or `None` if it is safe. At least half of each
     /// partition's replicas must remain in sync, so that a leader election succeeds whichever replicas are in
     /// the ISR.
-    pub(crate) fn stop_blocker(&self, id: i32) -> Option<String> {
+    pub(crate) fn stop_blocker(&self, id: i32, ignores_permanent: bool) -> Option<String> {
         if self.controller.is_none() {
             return self.worst_problem();
         }
         let voters = || self.nodes.iter().filter(|(_, node)| node.is_voter);
         let (total, remaining) =
             (voters().count(), voters().filter(|(other, node)| **other != id && node.is_up).count());
-        if remaining <= total / 2 {
+        let are_others_up = voters().all(|(other, node)| *other == id || node.is_up);
+        if remaining <= total / 2 && !(ignores_permanent && are_others_up) {
             return Some(format!(
                 "only {remaining} of {} would remain, which is not a majority",
                 pluralize(total, "voter")
@@ -530,6 +531,7 @@ impl ClusterState {
             |partition: &PartitionState| partition.in_sync.contains(&id) && !partition.is_in_memory;
         if let Some(partitions) =
             self.describe_matching(|partition| partition.replicas.len() == 1 && is_affected(partition))
+            && !ignores_permanent
         {
             return Some(format!(
                 "it has the only replica of {partitions}; add replicas with `corelane cluster balance \
@@ -539,6 +541,7 @@ impl ClusterState {
         let stays =
             |other: &&i32| **other != id && self.nodes.get(other).is_some_and(|node| !node.rejects_writes);
         let falls_below = |partition: &PartitionState, needed: usize| {
+            let needed = needed.min(partition.replicas.len().saturating_sub(usize::from(ignores_permanent)));
             is_affected(partition) && partition.in_sync.iter().filter(stays).count() < needed
         };
         let leaderless =
@@ -721,7 +724,7 @@ mod tests {
     fn node_can_stop_only_if_quorum_and_partitions_stay_available() {
         let stoppable = |down: &[i32], (replicas, in_sync, min_isr)| {
             let state = cluster_state(down, replicas, in_sync, min_isr);
-            (1..=5).filter(|id| state.stop_blocker(*id).is_none()).collect::<Vec<_>>()
+            (1..=5).filter(|id| state.stop_blocker(*id, false).is_none()).collect::<Vec<_>>()
         };
         assert_eq!(stoppable(&[], (3, &[3, 4, 5], 2)), [1, 2, 3, 4, 5]);
         assert_eq!(stoppable(&[2], (3, &[3, 4, 5], 2)), [2, 4, 5], "the other voters are needed");
@@ -729,9 +732,12 @@ mod tests {
         assert_eq!(stoppable(&[], (3, &[3, 4, 5], 3)), [1, 2]);
         assert_eq!(stoppable(&[], (2, &[4, 5], 1)), [1, 2, 3, 4, 5]);
         assert_eq!(stoppable(&[], (1, &[4], 1)), [1, 2, 3, 5], "node 4 has the only replica");
+        let waits = |state: ClusterState| state.stop_blocker(4, true).is_some();
+        assert!(!waits(cluster_state(&[], 1, &[4], 1)) && !waits(cluster_state(&[], 3, &[3, 4, 5], 3)));
+        assert!(waits(cluster_state(&[], 3, &[4, 5], 3)), "the third replica can catch up");
         let mut failed = cluster_state(&[], 3, &[3, 4, 5], 1);
         failed.nodes.get_mut(&5).unwrap().rejects_writes = true;
-        assert_eq!([4, 5].map(|id| failed.stop_blocker(id).is_none()), [false, true]);
+        assert_eq!([4, 5].map(|id| failed.stop_blocker(id, false).is_none()), [false, true]);
         assert!(failed.worst_problem().unwrap().starts_with("node 5 is rejecting writes"));
     }
 }
