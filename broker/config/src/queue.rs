@@ -43,8 +43,8 @@ settings! {
         /// set, the broker's value applies.
         "share.coordinator.state.topic.min.isr" => state_min_isr: Option<i32> = None, check: Check::AtLeast(1);
         /// The memory limit per shard for the delivery state of queues, including the share coordinator's copy.
-        /// At seven eighths of it, large queues deliver no new records until their consumers have finished old
-        /// ones. At the limit, no queue is created. If not set, it is derived from memory.bytes.
+        /// A large queue may use as much of seven eighths of it as it leaves free, and then delivers no new records
+        /// until its consumers have finished old ones. At the limit, no queue is created. The shards of a node pool this memory. If not set, it is derived from memory.bytes.
         "queues.bytes" => bytes_max: u64 = Some("67108864"), check: Check::AtLeast(1_048_576);
     }
 }

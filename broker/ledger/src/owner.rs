@@ -7,17 +7,17 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use reactor::resource::ClientKey;
+use reactor::resource::{ClientKey, Share};
 
 use crate::Budget;
 
 /// The number of accounts in one map up to which unused ones are kept.
 const UNSWEPT_ACCOUNTS_MAX: usize = 64;
 
-/// A namespace leaves one in this many of the bytes that are available to it for other namespaces.
-const NAMESPACE_RESERVE_DIVISOR: usize = 32;
-/// A user leaves one in this many of the bytes that are available to it for the other users of its namespace.
-const USER_RESERVE_DIVISOR: usize = 5;
+/// The share of a namespace in a budget.
+const NAMESPACE_SHARE: Share = Share::times_free(31);
+/// The share of a user in that of its namespace.
+const USER_SHARE: Share = Share::times_free(4);
 
 /// The party on whose behalf memory is held: a user in a namespace, a whole namespace, or [the broker](Self::BROKER).
 /// Cloning it does not allocate.
@@ -81,13 +81,10 @@ impl Owner {
     /// Returns the bytes that a user may add to a budget of `limit_bytes`, of which all owners hold `used_bytes`.
     ///
     /// A namespace may hold 31/32 of what other namespaces do not use, and a user 4/5 of what the namespace's other
-    /// users leave of that. A single user thus gets 77.5% of the budget. These are the dynamic thresholds of Choudhury
-    /// and Hahne (IEEE/ACM Transactions on Networking, 1998), applied at two levels.
+    /// users leave of that. A single user thus gets 77.5% of the budget.
     pub fn room(&self, budget: Budget, used_bytes: usize, limit_bytes: usize) -> usize {
-        let (user, namespace) = (self.held(budget), self.held_by_namespace(budget));
-        let available = limit_bytes.saturating_sub(used_bytes.saturating_sub(namespace));
-        let available = (available - available / NAMESPACE_RESERVE_DIVISOR).saturating_sub(namespace - user);
-        (available - available / USER_RESERVE_DIVISOR).saturating_sub(user)
+        let free = limit_bytes.saturating_sub(used_bytes);
+        USER_SHARE.room(self.held(budget), NAMESPACE_SHARE.room(self.held_by_namespace(budget), free))
     }
 
     /// Attributes `bytes` of `budget` to the owner.

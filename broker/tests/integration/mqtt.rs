@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use testkit::mqtt_client::Client;
-use testkit::mqtt_packet::{DUP, PUBCOMP, PUBREC, PUBREL, Packet, QOS_1, QOS_2, RETAIN, SUBACK};
+use testkit::mqtt_packet::{DUP, PUBACK, PUBCOMP, PUBREC, PUBREL, Packet, QOS_1, QOS_2, RETAIN, SUBACK};
 use testkit::{Broker, Bucket, Cli, LONG_TIMEOUT, eventually_within, free_port};
 
 struct Node {
@@ -77,6 +77,26 @@ fn retained_messages_survive_the_trimming_of_their_log_and_a_crash() {
     let message = reader.receive();
     assert_eq!(message, Packet::publish(QOS_1 | RETAIN, message.packet_id(), "home/kept", "21.5"));
     assert_eq!(node.cli.json("mqtt retained list").as_array().unwrap().len(), 2);
+}
+
+#[test]
+fn device_that_retains_ever_new_topics_leaves_room_for_the_others() {
+    let mut node = Node::start(&["cores=1", "memory.bytes=512MiB"]);
+    let mut stored = 0;
+    for (round, bytes) in [256 << 10, 8 << 10, 128].into_iter().enumerate() {
+        let (mut faulty, payload) = (node.connect("faulty", round > 0), "x".repeat(bytes));
+        let status = |number: u32| Packet::publish(QOS_1 | RETAIN, 1, &format!("faulty/{number}"), &payload);
+        while faulty.try_call(&status(stored), PUBACK).is_ok() {
+            stored += 1;
+        }
+    }
+    let status = "x".repeat(64 << 10);
+    node.connect("healthy", false).retain("healthy/1", &status);
+    node.crash_and_restart();
+    let more = Packet::publish(QOS_1 | RETAIN, 1, "faulty/more", &status);
+    assert!(node.connect("faulty", true).try_call(&more, PUBACK).is_err());
+    node.connect("faulty", true).retain("faulty/0", &status);
+    node.connect("healthy", true).retain("healthy/2", &status);
 }
 
 #[test]

@@ -1,10 +1,8 @@
 //! Per-client limits on shared memory, so that no client can take the last of it from the others.
 //!
 //! Memory held on behalf of a client is charged to its [`ClientKey`] at three levels: the connection, the
-//! client id at that address, and the address. Each level may hold at most a multiple of the free memory
-//! ([`USAGE_LIMIT_FACTORS`]). One connection therefore stops at half of the memory, the next at half of the
-//! rest, and a client that holds little always finds space. No one is limited while plenty is free (Choudhury
-//! and Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998).
+//! client id at that address, and the address. Each level has a [`Share`] of the memory
+//! ([`USAGE_LIMIT_FACTORS`]).
 //!
 //! Each level is mapped to one of 1,023 buckets by a secret hash. Colliding keys share a limit, but only up
 //! to what their addresses hold. Clients cannot force a collision, and a new connection gets a new bucket
@@ -14,6 +12,7 @@
 use std::cell::Cell;
 use std::ops::RangeInclusive;
 
+use super::Share;
 use crate::limits::{UNKNOWN_USAGE_LIMIT_FACTOR, USAGE_LIMIT_FACTORS};
 
 /// The number of levels: connection, client id and address.
@@ -128,13 +127,14 @@ impl ClientUsage {
     /// only by `limit`.
     pub fn allows(&self, key: ClientKey, bytes: usize, limit: usize) -> bool {
         let Some(free) = limit.checked_sub(self.used.get().saturating_add(bytes)) else { return false };
-        let fits = |(held, factor): (usize, usize)| held.saturating_add(bytes) <= free.saturating_mul(factor);
+        let fits = |(held, factor): (usize, usize)| Share::times_free(factor).allows(held.saturating_add(bytes), free);
         key == ClientKey::UNKNOWN || self.held_by(key).into_iter().zip(USAGE_LIMIT_FACTORS).all(fits)
     }
 
-    /// Returns how much of its limit `key` uses, in thousandths. At 1,000, the maximum, it gets no more.
-    pub fn utilization(&self, key: ClientKey) -> u64 {
-        let free = self.limit.saturating_sub(self.used.get()).max(1);
+    /// Returns how much of its limit `key` uses while `free_bytes` remain, in thousandths. At 1,000, the maximum, it
+    /// gets no more.
+    pub fn utilization(&self, key: ClientKey, free_bytes: usize) -> u64 {
+        let free = free_bytes.max(1);
         let is_unknown = key == ClientKey::UNKNOWN;
         let factor = if is_unknown { [UNKNOWN_USAGE_LIMIT_FACTOR; LEVELS] } else { USAGE_LIMIT_FACTORS };
         let utilization =
@@ -202,8 +202,8 @@ mod tests {
     fn one_client_cannot_exhaust_the_pool() {
         let usage = ClientUsage::new(LIMIT);
         assert_eq!(fill(&usage, key(1, 1, 1)), LIMIT / 2);
-        assert_eq!(usage.utilization(key(1, 1, 1)), 1000);
-        assert_eq!(usage.utilization(key(2, 2, 2)), 0);
+        assert_eq!(usage.utilization(key(1, 1, 1), LIMIT - usage.used()), 1000);
+        assert_eq!(usage.utilization(key(2, 2, 2), LIMIT - usage.used()), 0);
         assert_eq!(fill(&usage, key(2, 1, 1)), LIMIT / 4, "another connection of the same client");
         // With many connections, the client id limit applies. With many client ids, the address limit
         // applies.
@@ -233,7 +233,7 @@ mod tests {
     fn unknown_client_may_use_the_whole_pool() {
         let usage = ClientUsage::new(LIMIT);
         assert_eq!(fill(&usage, ClientKey::UNKNOWN), LIMIT);
-        assert_eq!(usage.utilization(ClientKey::UNKNOWN), 1000);
+        assert_eq!(usage.utilization(ClientKey::UNKNOWN, LIMIT.saturating_sub(usage.used())), 1000);
         assert!(!usage.allows(key(1, 1, 1), 100, LIMIT));
     }
 

@@ -4,12 +4,14 @@ use std::sync::Arc;
 
 use broker_config::BrokerConfig;
 use broker_metadata::image::{MetadataImage, Topic};
-use broker_metadata::internal_topic;
 use broker_metadata::view::{Operation, TopicRef};
-use wire::kafka::Str;
+use broker_metadata::{internal_topic, topic_name};
+use reactor::resource::Share;
+use wire::kafka::{ErrorCode, Str};
 
 use super::create_topic::{CreateTopic, CreatedTopic, create};
-use crate::command::{Command, CommandContext, Decision, DecisionResult};
+use crate::capacity::partition_limit;
+use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult, Mode};
 
 /// Creates the topic with this name unless it exists.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,8 +27,42 @@ impl Command for EnsureTopic {
         context.view().authorize_topic(&self.0, Operation::AutoCreate)?;
         let topic = auto_create_spec(context.config, context.image, &self.0);
         let topic = super::namespaces::prepare_topic(context.image, &topic)?;
-        create(context, &topic)
+        let decision = create(context, &topic)?;
+        check_share(context, &decision.response).map(|()| decision)
     }
+}
+
+/// Like [`CreateTopic`], for a protocol that creates a topic with its own settings on first use.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CreateOnFirstUse(pub CreateTopic);
+
+impl Command for CreateOnFirstUse {
+    type Response = CreatedTopic;
+
+    fn estimated_work(&self, image: &MetadataImage, mode: Mode) -> u64 {
+        self.0.estimated_work(image, mode)
+    }
+
+    fn decide(&self, context: &mut CommandContext<'_>) -> DecisionResult<CreatedTopic> {
+        let decision = self.0.decide(context)?;
+        check_share(context, &decision.response).map(|()| decision)
+    }
+}
+
+/// Checks that automatic creation leaves as many partitions free as exist, so that a client with ever new topic names
+/// cannot block explicit creation. Topics do not record how they were created, so all of them count.
+fn check_share(context: &CommandContext<'_>, topic: &CreatedTopic) -> Result<(), CommandError> {
+    let existing = context.image.partition_count();
+    let limit = partition_limit(context.image, context.config).partitions as usize;
+    let room = Share::HALF.room(existing, limit.saturating_sub(existing));
+    if topic.partitions as usize <= room || topic_name::is_internal(&topic.name) {
+        return Ok(());
+    }
+    let message = format!(
+        "The cluster has {existing} partitions, and automatic topic creation stops at half of the limit of {limit}. \
+         Create the topic explicitly, or delete unused topics."
+    );
+    Err(CommandError::new(ErrorCode::PolicyViolation, message))
 }
 
 /// Returns the specification of an auto-created topic: the broker defaults, or the configured layout of an

@@ -11,6 +11,7 @@ use reactor::resource::ClientKey;
 use super::*;
 use crate::command::{Command, CommandContext};
 use crate::commands::alter_client_quotas::AlterClientQuotas;
+use crate::commands::ensure_topic::CreateOnFirstUse;
 use crate::limits::{PARTITIONS_PER_REQUEST_MAX, STANDALONE_PARTITIONS_MAX, VIEW_PARTITIONS_MAX};
 
 const THROTTLED: &str = "leader.replication.throttled.replicas";
@@ -223,6 +224,20 @@ fn per_shard_partition_limit_applies_to_creation_but_not_startup() {
     control.stop();
     let control = start(dir.path(), 2, &[("shard.partitions.max", "1")]);
     assert_eq!(control.image().partition_count(), 10);
+    control.stop();
+}
+
+#[test]
+fn automatic_creation_leaves_half_of_the_partition_limit() {
+    let dir = tempfile::tempdir().unwrap();
+    let control = start(dir.path(), 2, &[("shard.partitions.max", "5")]);
+    let typos = (0..20).map(|number| EnsureTopic(format!("typo-{number}").into())).collect();
+    let outcomes = wait(control.client().propose(typos, Mode::Apply)).unwrap();
+    assert_eq!(outcomes.iter().filter(|outcome| outcome.is_ok()).count(), 5);
+    let first_use = vec![CreateOnFirstUse(topic("orders", 1, 1))];
+    let error = wait(control.client().propose(first_use, Mode::Apply)).unwrap().remove(0).unwrap_err();
+    assert!(error.code == ErrorCode::PolicyViolation && error.message.contains("automatic"), "{error}");
+    create(&control, topic("orders", 5, 1)).unwrap();
     control.stop();
 }
 

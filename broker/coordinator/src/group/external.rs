@@ -47,6 +47,7 @@ impl<T> GroupCoordinator<T> {
             }
             return Ok(());
         }
+        self.check_permanent_group(caller, id, ErrorCode::GroupMaxSizeReached)?;
         let is_taken = self.consumer_groups.is_in_use(id) || self.group_type(id) == Some(GroupType::Share);
         match self.groups.get(id).map(|group| (group.state(), group.has_pending_members())) {
             None => self.check_new_group(caller, id, ErrorCode::GroupMaxSizeReached)?,
@@ -67,6 +68,18 @@ impl<T> GroupCoordinator<T> {
         self.external.insert(id, described);
         self.check_invariants();
         Ok(())
+    }
+
+    /// Checks that a group exists, or that [`PERMANENT`] offsets leave room for another one.
+    pub(super) fn check_permanent_group(
+        &self,
+        caller: &Caller,
+        id: &str,
+        out_of_memory: ErrorCode,
+    ) -> Result<(), ErrorCode> {
+        let memory = self.fx.member_memory.memory();
+        let fits = self.groups.contains_key(id) || memory.admits_permanent_group(caller.client_key);
+        if fits { Ok(()) } else { Err(out_of_memory) }
     }
 
     /// Remembers the members that are missing from the `next` state of a group, if they had a share of its queues.

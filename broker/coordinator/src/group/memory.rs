@@ -9,6 +9,8 @@
 //!   larger assignments, and members that replace departed ones (a client may return to its peak usage).
 //! - An update that does not grow a group is never rejected. Examples are a commit to a partition that
 //!   already has an offset, a member that rejoins, and an assignment no larger than the last.
+//! - Offsets that never expire outlive the connections and addresses to which they are charged. Together they
+//!   therefore have one [`Share`], beyond which no further such group is created.
 //!
 //! Sizes are estimated, not measured. Most groups have one topic and few partitions and members, so the
 //! estimates are based on the cost of a tree with one element.
@@ -20,7 +22,7 @@ use std::rc::Rc;
 use broker_config::memory::MemoryScale;
 use broker_ledger::Budget;
 use broker_shard::budgets::log_rate_limiter::LogRateLimiter;
-use reactor::resource::{ClientKey, ClientUsage};
+use reactor::resource::{ClientKey, ClientUsage, Share};
 use tracing::warn;
 
 use super::write_throttle::WriteThrottle;
@@ -44,6 +46,8 @@ pub(super) const PENDING_MEMBER_BYTES: usize = 256;
 
 /// A client is small if it uses at most the budget divided by this value.
 const SMALL_CLIENT_DIVISOR: usize = 64;
+/// The share of permanent offsets up to which a small address may add groups with them. Others stop at half.
+const SMALL_ADDRESS_PERMANENT_SHARE: Share = Share::times_free(2);
 /// The number of address buckets that [`ClientUsage`] distinguishes.
 const ADDRESS_BUCKETS: u64 = 1_023;
 
@@ -51,6 +55,8 @@ const ADDRESS_BUCKETS: u64 = 1_023;
 #[derive(Debug)]
 pub struct GroupMemory {
     usage: ClientUsage,
+    /// The part of the usage that belongs to permanent offsets and their groups.
+    permanent_bytes: Cell<usize>,
     /// The peak usage of each client, by client index.
     peak_by_client: RefCell<BTreeMap<usize, usize>>,
     /// The bytes in flight to the logs.
@@ -71,6 +77,7 @@ impl GroupMemory {
     pub fn new(limit: usize) -> Rc<GroupMemory> {
         Rc::new(GroupMemory {
             usage: ClientUsage::new(limit),
+            permanent_bytes: Cell::new(0),
             peak_by_client: RefCell::default(),
             // This budget has the same size at every scale.
             pending: ClientUsage::new(Budget::OffsetCommits.bytes_at(MemoryScale::MIN)),
@@ -117,6 +124,15 @@ impl GroupMemory {
         let is_small_client = self.usage_with(client_key, GROUP_BYTES) <= limit / SMALL_CLIENT_DIVISOR;
         let threshold = if is_small_client { limit } else { limit / 4 * 3 };
         self.log_if_full(self.allows(client_key, GROUP_BYTES, threshold))
+    }
+
+    /// Returns whether permanent offsets leave room for another group with such offsets.
+    pub(super) fn admits_permanent_group(&self, client_key: ClientKey) -> bool {
+        let small_bytes = self.limit() / SMALL_CLIENT_DIVISOR;
+        let is_small_address = self.usage.held_by_address(client_key) <= small_bytes;
+        let share = if is_small_address { SMALL_ADDRESS_PERMANENT_SHARE } else { Share::HALF };
+        let (held, free) = (self.permanent_bytes.get(), self.limit().saturating_sub(self.used()));
+        self.log_if_full(held <= small_bytes || share.allows(held, free))
     }
 
     /// Returns whether a client may add members or offsets of `bytes` bytes to existing groups.
@@ -245,11 +261,13 @@ pub(crate) struct MemoryCharge {
     by_client: BTreeMap<ClientKey, usize>,
     /// The total over all clients.
     bytes: usize,
+    /// This charge's part of [`GroupMemory::permanent_bytes`].
+    permanent_bytes: usize,
 }
 
 impl MemoryCharge {
     pub(crate) fn new(memory: &Rc<GroupMemory>) -> Self {
-        Self { memory: Rc::clone(memory), by_client: BTreeMap::new(), bytes: 0 }
+        Self { memory: Rc::clone(memory), by_client: BTreeMap::new(), bytes: 0, permanent_bytes: 0 }
     }
 
     pub(super) fn memory(&self) -> &Rc<GroupMemory> {
@@ -278,6 +296,12 @@ impl MemoryCharge {
         self.memory.usage.release(client_key, bytes);
     }
 
+    /// Records that something in this charge had `old_bytes` of permanent state, and now has `new_bytes`.
+    pub(super) fn update_permanent(&mut self, old_bytes: usize, new_bytes: usize) {
+        self.permanent_bytes = self.permanent_bytes + new_bytes - old_bytes;
+        self.memory.permanent_bytes.update(|bytes| bytes + new_bytes - old_bytes);
+    }
+
     /// Returns the bytes charged to this client's address or to no client.
     pub(super) fn address_or_unattributed_bytes(&self, client_key: ClientKey) -> usize {
         let same_address =
@@ -301,6 +325,7 @@ impl MemoryCharge {
 
     pub(super) fn release_all(&mut self) {
         self.bytes = 0;
+        self.update_permanent(self.permanent_bytes, 0);
         for (client_key, bytes) in std::mem::take(&mut self.by_client) {
             self.memory.usage.release(client_key, bytes);
         }

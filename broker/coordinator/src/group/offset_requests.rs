@@ -57,7 +57,9 @@ impl<T> GroupCoordinator<T> {
         now: Now,
     ) -> Outputs<T> {
         self.fx.now = now;
-        let checked = self.check_committer(caller, request);
+        let checked = self
+            .check_permanent_group(caller, &request.group_id, ErrorCode::InvalidCommitOffsetSize)
+            .and_then(|()| self.check_committer(caller, request));
         self.commit_if(checked, caller, request, token)
     }
 

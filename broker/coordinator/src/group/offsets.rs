@@ -3,7 +3,7 @@
 //! An offset is visible once its record is durable. Until then it is only counted as pending, so that
 //! expiration and topic or group deletion do not mistakenly write a tombstone after it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::rc::Rc;
 
@@ -12,7 +12,7 @@ use wire::kafka::Str;
 use wire::kafka::consumer_offsets::OffsetCommitValue;
 
 use super::external::PERMANENT;
-use super::memory::{GroupMemory, MemoryCharge, OFFSET_BYTES, OFFSET_METADATA_INCLUDED_BYTES, TOPIC_BYTES};
+use super::memory::{GROUP_BYTES, GroupMemory, MemoryCharge, OFFSET_BYTES, OFFSET_METADATA_INCLUDED_BYTES, TOPIC_BYTES};
 use super::records::{OffsetKey, Record, offset_weight};
 
 /// The offset state of one partition in a group.
@@ -32,6 +32,8 @@ struct Entry {
 #[derive(Debug, Default)]
 struct Topic {
     partitions: BTreeMap<i32, Entry>,
+    /// The number of durable offsets that are [`PERMANENT`].
+    permanent_count: u32,
     /// The client that committed first and is charged for the topic entry.
     client_key: ClientKey,
 }
@@ -50,6 +52,8 @@ pub(super) struct GroupOffsets {
 #[derive(Debug)]
 pub(super) struct Offsets {
     groups: BTreeMap<Str, GroupOffsets>,
+    /// The name of each topic of `groups`, with the ID of its group.
+    by_topic: BTreeSet<(Str, Str)>,
     weight: u64,
     memory_charge: MemoryCharge,
 }
@@ -59,9 +63,14 @@ fn extra_metadata_bytes(metadata: &str) -> usize {
     metadata.len().saturating_sub(OFFSET_METADATA_INCLUDED_BYTES)
 }
 
+/// Returns the memory of an offset if it is [`PERMANENT`], and otherwise 0.
+fn permanent_bytes(value: &OffsetCommitValue) -> usize {
+    if value.expire_timestamp == PERMANENT { OFFSET_BYTES + extra_metadata_bytes(&value.metadata) } else { 0 }
+}
+
 impl Offsets {
     pub(super) fn new(memory: &Rc<GroupMemory>) -> Self {
-        Self { groups: BTreeMap::new(), weight: 0, memory_charge: MemoryCharge::new(memory) }
+        Self { groups: BTreeMap::new(), by_topic: BTreeSet::new(), weight: 0, memory_charge: MemoryCharge::new(memory) }
     }
 
     /// Returns the additional memory needed to commit an offset with this metadata.
@@ -83,6 +92,12 @@ impl Offsets {
     /// Returns the offsets of a group, if it has any.
     pub(super) fn group(&self, group: &str) -> Option<&GroupOffsets> {
         self.groups.get(group)
+    }
+
+    /// Returns the IDs of the groups that have offsets in a topic.
+    pub(super) fn groups_of<'a>(&'a self, topic: &'a Str) -> impl Iterator<Item = &'a Str> {
+        let following = self.by_topic.range((topic.clone(), Str::default())..);
+        following.map_while(move |(name, group)| (name == topic).then_some(group))
     }
 
     /// Returns the IDs of the groups that have offsets.
@@ -154,19 +169,32 @@ impl Offsets {
     /// Makes a durable record visible. `None` deletes the offset.
     pub(super) fn apply(&mut self, key: &OffsetKey, value: Option<OffsetCommitValue>) {
         let weight = |value: &OffsetCommitValue| offset_weight(key, value);
-        let is_permanent = |value: &OffsetCommitValue| value.expire_timestamp == PERMANENT;
-        let becomes_permanent = value.as_ref().is_some_and(is_permanent);
+        let new_bytes = value.as_ref().map_or(0, permanent_bytes);
         self.weight += value.as_ref().map_or(0, weight);
         let previous =
             std::mem::replace(&mut self.entry(key, ClientKey::UNKNOWN).committed, value.map(Box::new));
         self.weight -= previous.as_deref().map_or(0, weight);
-        if becomes_permanent != previous.as_deref().is_some_and(is_permanent)
-            && let Some(GroupOffsets { permanent_count: count, .. }) = self.groups.get_mut(&key.group)
-        {
-            *count = if becomes_permanent { *count + 1 } else { *count - 1 };
-        }
+        self.count_permanent(key, previous.as_deref().map_or(0, permanent_bytes), new_bytes);
         self.update_metadata_charge(key);
         self.drop_if_unused(key);
+    }
+
+    /// Records a change in the [`permanent_bytes`] of an offset. A topic and a group count while they have such offsets.
+    fn count_permanent(&mut self, key: &OffsetKey, old_bytes: usize, new_bytes: usize) {
+        if old_bytes == new_bytes {
+            return;
+        }
+        let Some(group) = self.groups.get_mut(&key.group) else { return };
+        let Some(topic) = group.topics.get_mut(&key.topic) else { return };
+        let overhead = |in_topic: u32, in_group: usize| {
+            usize::from(in_topic > 0) * (TOPIC_BYTES + key.topic.len())
+                + usize::from(in_group > 0) * (GROUP_BYTES + 2 * key.group.len())
+        };
+        let before = old_bytes + overhead(topic.permanent_count, group.permanent_count);
+        topic.permanent_count = topic.permanent_count + u32::from(new_bytes > 0) - u32::from(old_bytes > 0);
+        group.permanent_count = group.permanent_count + usize::from(new_bytes > 0) - usize::from(old_bytes > 0);
+        let after = new_bytes + overhead(topic.permanent_count, group.permanent_count);
+        self.memory_charge.update_permanent(before, after);
     }
 
     /// Returns the entry for a partition, creating it and charging the client if necessary.
@@ -178,6 +206,7 @@ impl Offsets {
         });
         let topic = group.topics.entry(key.topic.clone()).or_insert_with(|| {
             memory_charge.add(client_key, TOPIC_BYTES + key.topic.len());
+            self.by_topic.insert((key.topic.clone(), key.group.clone()));
             Topic { client_key, ..Topic::default() }
         });
         topic.partitions.entry(key.partition).or_insert_with(|| {
@@ -201,6 +230,7 @@ impl Offsets {
         if topic.partitions.is_empty() {
             self.memory_charge.release(topic.client_key, TOPIC_BYTES + key.topic.len());
             group.topics.remove(&key.topic);
+            self.by_topic.remove(&(key.topic.clone(), key.group.clone()));
         }
         if group.topics.is_empty() {
             self.memory_charge.release(group.client_key, key.group.len());

@@ -1,11 +1,12 @@
-//! Randomized test of a group for which external members and Kafka clients compete.
+//! Tests in which external members and Kafka clients compete for a group, or for memory.
 
 use fastrand::Rng;
+use reactor::resource::ClientKey;
 use wire::kafka::ErrorCode;
 use wire::kafka::describe_groups::DescribedGroupMember;
 
 use super::world::{Join, LogMode, World};
-use crate::{Caller, Reply};
+use crate::{Caller, GroupPolicy, PERMANENT, Reply};
 
 /// Replaces the external members, and returns whether the coordinator has accepted them.
 fn set_members(world: &mut World, count: usize) -> bool {
@@ -88,4 +89,39 @@ fn external_members_exclude_kafka_clients_and_deletions() {
         println!("SEED={seed}");
         run(&mut Rng::with_seed(seed));
     }
+}
+
+/// Commits a permanent offset on a connection of its own, and returns whether that has succeeded.
+fn commit_permanent(world: &mut World, group: u64, address: u64) -> bool {
+    let mut request = World::commit_request(-1, "", 1);
+    (request.group_id, request.retention_time_ms) = (group.to_string().into(), PERMANENT);
+    let caller = Caller { client_key: ClientKey::new([group, group, address]), ..Caller::default() };
+    let token = world.token();
+    let outputs = world.coordinator.commit_external(&caller, &request, token, world.now);
+    world.process_outputs(outputs);
+    world.commit_response(token).topics[0].partitions[0].error_code == 0
+}
+
+#[test]
+fn permanent_offsets_leave_memory_for_other_groups() {
+    let mut world = World::with_memory(GroupPolicy::default(), 1 << 20);
+    let used_percent = |world: &World| 100 * world.memory.used() / world.memory.limit();
+    (0..1_000).find(|group| !commit_permanent(&mut world, *group, 1)).unwrap();
+    assert_eq!(used_percent(&world), 50, "one address stops at half");
+    world.reload();
+    let rejected = (1_000..2_000).find(|group| !commit_permanent(&mut world, *group, *group)).unwrap();
+    assert_eq!(used_percent(&world), 66, "neither a restart nor new addresses give them more");
+    assert!(!set_members_of_new_group(&mut world) && commit_permanent(&mut world, 0, 1));
+
+    world.client_key = ClientKey::new([1, 1, 1]);
+    world.commit_many("kafka", 100);
+    let (token, unused) = (world.token(), Vec::from_iter((0..30).map(|group| group.to_string().into())));
+    let outputs = world.coordinator.delete_groups(&Caller::default(), &unused, token, world.now);
+    world.process_outputs(outputs);
+    assert!(commit_permanent(&mut world, rejected, 2));
+}
+
+fn set_members_of_new_group(world: &mut World) -> bool {
+    let members = vec![DescribedGroupMember::default()];
+    world.coordinator.set_external_members(&Caller::default(), &"new".into(), "rocketmq", members, world.now).is_ok()
 }

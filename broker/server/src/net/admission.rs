@@ -22,7 +22,7 @@ use crate::limits::INTER_NODE_ACCEPT_DELAY_MAX;
 /// How often a connection that is waiting under `max.connections` retries.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// The setting value that disables a limit.
-const UNLIMITED: i32 = i32::MAX;
+pub(super) const UNLIMITED: i32 = i32::MAX;
 
 /// Counts a connection against the connection limits until dropped.
 pub(super) struct ConnectionPermit {

@@ -1,11 +1,14 @@
 //! The registry of a shard's connections. It closes connections that are idle or stalled inside a frame, and
 //! evicts connections when file descriptors or connection slots run out.
 
+pub mod dismissal;
+
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use broker_config::listener::ListenerId;
@@ -16,8 +19,9 @@ use futures_util::future::{Either, select};
 use reactor::sync::Notify;
 use reactor::{Instant, Shutdown, TcpStream, YieldBudget};
 
+use super::address_shares::AddressCounts;
 use crate::limits;
-use crate::peer::{ClientLiveness, Peer, UsedTopics};
+use crate::peer::{ClientLiveness, ForwardingState, Peer, UsedTopics};
 use crate::read::positions::FetchPositions;
 use crate::read::subscriptions::KeptSubscriptions;
 use crate::survey::Survey;
@@ -198,6 +202,8 @@ pub struct Connections {
     auth_failed_at: RefCell<BTreeMap<u64, Instant>>,
     /// The number of connections from each [`network`].
     count_by_network: RefCell<BTreeMap<u64, usize>>,
+    /// The counts of the whole node, from the shard's first connection on.
+    pub(super) address_counts: OnceCell<Arc<AddressCounts>>,
     /// How many connections may still be accepted while descriptors are scarce, because that many were
     /// evicted.
     freed_fds: Cell<usize>,
@@ -211,6 +217,8 @@ pub struct Connections {
     /// The number of connections that the node's last round of evictions under `max.connections` has closed.
     pub(super) freed_slots: Survey<usize>,
     stopping: Cell<bool>,
+    /// Until when responses to the producers whose batches are forwarded wait for the dismissal by another node.
+    held_until: Cell<Instant>,
 }
 
 /// A connection's entry in [`Connections`]. Dropping it unregisters the connection.
@@ -253,6 +261,7 @@ impl Connections {
                 served_until: Cell::new(None),
                 login: Cell::new(None),
                 is_producer: Cell::new(false),
+                forwarding: Cell::new(ForwardingState::Undecided),
                 opened: reactor::now(),
                 connection: id,
                 client_id: OnceCell::new(),
@@ -383,6 +392,11 @@ impl Connections {
             Shortage::ConnectionSlot => peer.opened.elapsed() >= limits::UNAUTHENTICATED_GRACE_PERIOD,
         };
         oldest.find(|activity| is_evictable(&activity.peer)).cloned()
+    }
+
+    /// Returns whether a connection from the [`network`] of this address is open.
+    pub(super) fn has_any_from(&self, address: SocketAddr) -> bool {
+        self.count_by_network.borrow().contains_key(&network(address.ip()))
     }
 
     /// Returns the number of open connections.

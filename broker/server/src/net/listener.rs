@@ -17,6 +17,7 @@ use crate::client_keys::scheduling_group_for;
 use crate::context::Context;
 use crate::join::join_all;
 use crate::limits;
+use crate::net::address_shares::AddressPermit;
 use crate::net::admission::{self, ConnectionPermit};
 use crate::net::connection;
 use crate::net::connections::{Activity, Shortage};
@@ -90,7 +91,8 @@ pub fn bind(address: SocketAddr) -> std::io::Result<TcpListener> {
     TcpListener::bind(address, &ListenOptions { reuse_port: true, backlog: limits::LISTEN_BACKLOG })
 }
 
-/// Waits for the accept rate, and applies `max.connections.per.ip`. Returns `None` if the connection is rejected.
+/// Waits for the accept rate, and applies `max.connections.per.ip` or else the address's share. Returns `None` if the
+/// connection is rejected.
 async fn admit_address(
     context: &Context,
     stream: &Rc<TcpStream>,
@@ -98,20 +100,26 @@ async fn admit_address(
     listener: ListenerId,
     permit: ConnectionPermit,
     wait: Duration,
-) -> Option<ConnectionPermit> {
+) -> Option<(ConnectionPermit, AddressPermit)> {
     if !wait.is_zero() {
         context.shard.metrics.accept_throttle_us.add(wait.as_micros() as u64);
         reactor::sleep(wait).await;
     }
     let permit = permit.with_address(peer.ip()).await;
-    if permit.is_none() {
+    let is_within_limit = permit.is_some();
+    let permits = permit.and_then(|permit| Some((permit, AddressPermit::acquire(context, peer)?)));
+    if permits.is_none() {
         pass_to_cluster(context, listener, Rc::clone(stream));
         context.shard.metrics.record_close(CloseReason::ConnectionsPerIpMax);
         if context.shard.log_limiter.allows() {
-            info!(%peer, "closed connection: max.connections.per.ip reached");
+            if is_within_limit {
+                warn!(%peer, "closed connection: its address has nearly all connections that the node can hold");
+            } else {
+                info!(%peer, "closed connection: max.connections.per.ip reached");
+            }
         }
     }
-    permit
+    permits
 }
 
 /// The Linux error number for "too many open files" in a process.

@@ -5,6 +5,7 @@
 //! [`frame_reader`] and sends [`outgoing`] frames, both within the shard's memory budgets. [`connections`]
 //! tracks them all for idle timeouts, eviction and shutdown.
 
+mod address_shares;
 pub mod admission;
 pub mod bulk;
 pub mod connection;

@@ -178,8 +178,12 @@ class Leftovers(FleetTest):
 
     def test_retained_share_leaves_room_for_others_also_after_a_restart(self):
         fleet, other, payload = self.create_user("fleet"), self.create_user("other"), bytes(64 << 10)
-        client = self.client(login=fleet)
-        stored = next(n for n in itertools.count() if client.try_publish(f"r/{n}", payload, retain=True) >= 0x80)
+        numbers, stored = itertools.count(), 0
+        # Each device takes half of what its user has left.
+        for _ in range(12):
+            client = self.client(login=fleet)
+            while client.try_publish(f"r/{next(numbers)}", payload, retain=True) < 0x80:
+                stored += 1
         limit = self.broker.nodes[0].metric('corelane_memory_limit_bytes{shard="0",kind="mqtt_retained"')
         self.assertAlmostEqual(stored * len(payload) / limit, 0.765, delta=0.015)
         self.crash_and_restart()

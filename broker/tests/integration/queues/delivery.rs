@@ -152,17 +152,22 @@ fn key_order_blocks_only_later_records_of_the_same_key() {
 }
 
 #[test]
-fn large_queue_leaves_memory_for_new_queues() {
+fn large_queue_leaves_memory_for_other_queues() {
     let broker = Broker::spawn(&["cores=1", "queues.bytes=1048576"]);
-    let large = ShareGroup::create(&broker, 1, &[], &[("share.ordering", "key")]);
-    (0..40).for_each(|_| large.produce_records(0, &vec![keyed("hot"); 500]));
-    let mut stuck = large.consumer("stuck");
-    assert_eq!(stuck.poll_offsets(), [(0, 1)]);
-    testkit::eventually("the blocked records take most of the memory", || {
-        stuck.assert_idle();
-        large.stats().blocked > 13_000
+    // Each group gets about half of what the earlier ones have left.
+    let _stuck = [6_000, 3_000].map(|blocked_min| {
+        let large = ShareGroup::create(&broker, 1, &[], &[("share.ordering", "key")]);
+        (0..40).for_each(|_| large.produce_records(0, &vec![keyed("hot"); 500]));
+        let mut stuck = large.consumer("stuck");
+        assert_eq!(stuck.poll_offsets(), [(0, 1)]);
+        testkit::eventually("the blocked records fill the group's share", || {
+            stuck.assert_idle();
+            large.stats().blocked > blocked_min
+        });
+        (0..5).for_each(|_| stuck.assert_idle());
+        assert!(large.stats().blocked < blocked_min * 3 / 2, "{}", large.stats().blocked);
+        stuck
     });
-    (0..5).for_each(|_| stuck.assert_idle());
     let small = ShareGroup::create(&broker, 1, &[], &[]);
     small.produce(0, 1);
     assert_eq!(small.consumer("member").poll_offsets(), [(0, 1)]);

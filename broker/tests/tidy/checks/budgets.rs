@@ -8,13 +8,11 @@ use super::{code_lines, crate_sources};
 const EXCEPTIONS: &[&str] = &[
     // They enforce a size that the ledger provides.
     "coordinator/src/group/memory.rs",
-    "coordinator/src/share/runtimes.rs",
     "coordinator/src/transaction/runtimes.rs",
-    "features/src/lib.rs",
+    "features/src/queue/group_sizes.rs",
     "features/src/queue/handle.rs",
-    "features/src/queue/mod.rs",
-    "features/src/queue/pop.rs",
     "features/src/tiering/upload.rs",
+    "node/src/start/shard_lifecycle.rs",
     "shard/src/remote.rs",
     // They divide memory that is already charged to a budget.
     "coordinator/src/runtime/transactions.rs",
@@ -42,7 +40,7 @@ const OTHER_COUNTERS: [&str; 5] =
 /// Returns whether a line creates a pool, scales a limit, or declares a hand-released counter or semaphore of bytes.
 fn looks_like_budget(line: &str) -> bool {
     let has_any = |patterns: &[&str]| patterns.iter().any(|pattern| line.contains(pattern));
-    has_any(&["MemoryPool::new(", "MemoryPool::with_tiers(", "ClientUsage::new("])
+    has_any(&["MemoryPool::new(", "MemoryPool::with_tiers(", "ClientUsage::new(", "PooledUsage::new("])
         || (line.contains("scale.of(") && !line.contains("scale.of(100)"))
         || (line.contains("Semaphore::new(") && has_any(&["BYTES", "bytes"]))
         || (has_any(&["bytes: Cell<usize>", "bytes: Rc<Cell<usize>>"]) && !has_any(&OTHER_COUNTERS))

@@ -1,17 +1,21 @@
 //! The retained messages in memory, sorted by virtual host and topic.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
 
 use broker_ledger::{Budget, Ledger, Tally};
-use reactor::resource::ClientKey;
+use reactor::resource::{ClientKey, Share};
 use rkyv::{Archive, Deserialize, Serialize};
 use wire_mqtt::topic::matches;
 
 use super::Page;
 use super::limits::{MESSAGES_PER_STEP, PAGE_BYTES};
 use crate::Publication;
+
+/// The memory of an entry in [`Table::bytes_by_client`]. Every message is charged for one.
+const CLIENT_ENTRY_BYTES: usize = 32;
 
 /// The last retained message of every topic.
 #[derive(Default)]
@@ -21,6 +25,9 @@ pub(super) struct Table {
     /// The number of messages that have an expiry time.
     pub(super) expiring_messages: usize,
     pub(super) bytes: usize,
+    /// The part of `bytes` that each [client](Message::client) holds. A ledger account for each device would be larger
+    /// than most messages.
+    bytes_by_client: BTreeMap<u64, usize>,
 }
 
 type Topics = BTreeMap<String, (Message, Tally)>;
@@ -38,13 +45,19 @@ impl Message {
         Self { publication: deletion_of(&self.publication), user: String::new() }
     }
 
+    /// Returns a hash of the publisher's virtual host, user and client ID.
+    fn client(&self) -> u64 {
+        let origin = &self.publication.origin;
+        BuildHasherDefault::<DefaultHasher>::default().hash_one((&origin.vhost, &self.user, &origin.client_id))
+    }
+
     /// Returns the memory that the topic occupies after this change, including the copy of its name in the key.
     fn bytes(&self) -> usize {
         let Self { publication, user } = self;
         if publication.payload.is_empty() {
             return 0;
         }
-        size_of::<(Self, Tally)>() + publication.bytes() + publication.topic.len() + user.len()
+        size_of::<(Self, Tally)>() + CLIENT_ENTRY_BYTES + publication.bytes() + publication.topic.len() + user.len()
     }
 }
 
@@ -57,6 +70,11 @@ impl Table {
         let previous = topics.remove(topic).map(|(previous, _)| previous);
         if let Some(previous) = &previous {
             self.bytes -= previous.bytes();
+            let client = previous.client();
+            let remaining = self.bytes_by_client.remove(&client).unwrap_or(0) - previous.bytes();
+            if remaining > 0 {
+                self.bytes_by_client.insert(client, remaining);
+            }
             self.messages -= 1;
             self.expiring_messages -= usize::from(previous.publication.expires_at_ms.is_some());
         }
@@ -65,6 +83,7 @@ impl Table {
             topics
                 .insert(topic.clone(), (message.clone(), owner.tally(Budget::MqttRetained, message.bytes())));
             self.bytes += message.bytes();
+            *self.bytes_by_client.entry(message.client()).or_default() += message.bytes();
             self.messages += 1;
             self.expiring_messages += usize::from(publication.expires_at_ms.is_some());
         } else if topics.is_empty() {
@@ -82,8 +101,9 @@ impl Table {
     /// Returns for each message whether it fits if the accepted ones are applied in order. It tries them, and then
     /// restores the table, which must not change before they are staged.
     ///
-    /// A user may fill its [share](broker_ledger::Owner::room) of `bytes_max`, and a virtual host at most
-    /// `quota_bytes(vhost)`. A publication that is no larger than the one that it replaces always fits.
+    /// A user may fill its [share](broker_ledger::Owner::room) of `bytes_max`, and each of its client IDs as much of that
+    /// as it leaves free. A virtual host may hold at most `quota_bytes(vhost)`. A publication that is no larger than the
+    /// one that it replaces always fits.
     pub(super) fn admit(
         &mut self,
         messages: &[Message],
@@ -96,7 +116,9 @@ impl Table {
             let vhost = &message.publication.origin.vhost;
             let owner = ledger.owner(vhost, &message.user, ClientKey::UNKNOWN);
             let quota_room = quota_bytes(vhost).saturating_sub(owner.held_by_namespace(Budget::MqttRetained));
-            let room = owner.room(Budget::MqttRetained, self.bytes, bytes_max).min(quota_room);
+            let user_room = owner.room(Budget::MqttRetained, self.bytes, bytes_max);
+            let client_bytes = self.bytes_by_client.get(&message.client()).copied().unwrap_or(0);
+            let room = Share::HALF.room(client_bytes, user_room).min(quota_room);
             let fits = match self.vhosts.get(vhost).and_then(|topics| topics.get(&message.publication.topic))
             {
                 Some((old, _)) => {
@@ -217,11 +239,12 @@ mod tests {
                 }
             }
             assert_eq!((table.messages, table.bytes, table.vhosts().count()), (0, 0, 0));
+            assert!(table.bytes_by_client.is_empty());
         }
     }
 
     #[test]
-    fn full_user_can_replace_and_delete_and_leaves_room_for_others() {
+    fn full_client_can_replace_and_delete_and_leaves_room_for_others() {
         let (mut table, ledger) = (Table::default(), Ledger::new(MemoryScale::STANDARD));
         table.apply(&message("a", "1", 40_000), &ledger);
         assert_eq!(ledger.namespace_owner("a").held(Budget::MqttRetained), table.bytes);
@@ -236,11 +259,11 @@ mod tests {
         ];
         let bytes_before = table.bytes;
         assert_eq!(
-            table.admit(&changes, &ledger, 55_000, |_| usize::MAX),
+            table.admit(&changes, &ledger, 110_000, |_| usize::MAX),
             [false, true, true, true, true, true, false]
         );
         assert_eq!(
-            table.admit(&changes, &ledger, 55_000, |_| 1_000),
+            table.admit(&changes, &ledger, 110_000, |_| 1_000),
             [false, false, false, true, true, false, false]
         );
         assert_eq!((table.messages, table.bytes), (1, bytes_before));

@@ -6,11 +6,11 @@
 //!
 //! A disabled user may be enabled again, so its sessions are treated like the ones of any offline client.
 
-use broker_ledger::{Accounts, Budget, Owner};
+use broker_ledger::{Accounts, Budget, Owner, Tally};
 use broker_metadata::access::{Action, Actor, Incarnation, VhostAction};
 use broker_metadata::image::MetadataImage;
 use broker_metadata::session::{Principal, Session};
-use reactor::resource::ClientKey;
+use reactor::resource::{ClientKey, Share};
 
 use super::records::SessionMetadata;
 
@@ -61,5 +61,11 @@ impl SessionMemory {
     /// Returns whether a user holds less than its share of `bytes_max`.
     pub(super) fn has_room(&self, owner: &Owner, bytes_max: usize) -> bool {
         owner.room(Budget::MqttSessions, self.total, bytes_max) > 0
+    }
+
+    /// Returns whether a session holds less than it leaves free of its user's share of `bytes_max`.
+    pub(super) fn may_grow(&self, session: &Tally, bytes_max: usize) -> bool {
+        let user_room = session.owner().room(Budget::MqttSessions, self.total, bytes_max);
+        Share::HALF.room(session.bytes(), user_room) > 0
     }
 }

@@ -182,7 +182,7 @@ impl State {
         }
         if !existed
             && (subscriptions.len() >= SUBSCRIPTIONS_MAX
-                || !self.memory.has_room(memory.owner(), self.budgets.sessions))
+                || !self.memory.may_grow(memory, self.budgets.sessions))
         {
             return Reply::Failed(SessionError::QuotaExceeded);
         }

@@ -20,6 +20,19 @@ fn one_user_fills_most_of_the_memory_and_others_still_subscribe() {
 }
 
 #[test]
+fn one_session_leaves_room_for_the_other_devices_of_its_user() {
+    let mut harness = Harness::new();
+    harness.state.budgets.sessions = 100_000;
+    let (faulty, _) = harness.connect(client("faulty"));
+    let subscribe = |id: &i32| Operation::Subscribe(Box::new(subscription(&id.to_string())));
+    (0..10_000).find(|id| harness.run(Command::Session(faulty, subscribe(id))) != Reply::Done).unwrap();
+    assert!((38_000..40_000).contains(&harness.state.memory.total));
+    let (healthy, reply) = harness.connect(client("healthy"));
+    assert_eq!(reply, Reply::Done);
+    harness.subscribe(healthy, subscription("t"));
+}
+
+#[test]
 fn expiry_limit_applies_to_sessions_that_are_already_offline() {
     let mut harness = Harness::new();
     harness.connect(client("online"));
