@@ -41,6 +41,9 @@ pub const ROCKETMQ_GROUP: &str = "rocketmq.group";
 /// The setting that restricts the messages that RocketMQ's proxy accepts for a topic.
 pub const MESSAGE_TYPE: &str = "message.type";
 
+/// The setting that makes the delay headers ordinary ones.
+pub const IGNORE_DELAY_HEADERS: &str = "delay.headers.ignore";
+
 /// The setting that selects what an acknowledgement guarantees.
 pub const DURABILITY: &str = "durability";
 
@@ -59,7 +62,8 @@ settings! {
         "cleanup.policy" => cleanup_policy: Vec<String> = Some("delete"), scope: Scope::Topic,
             check: Check::EachOf(CLEANUP_POLICIES),
             synonyms: &[Synonym::same("log.cleanup.policy")];
-        /// How long records are retained, in milliseconds; -1 means no time limit.
+        /// How long records are retained, in milliseconds; -1 means no time limit. Unless this is set on the topic or
+        /// the broker, the records that a queue has not finished are retained longer.
         "retention.ms" => retention_ms: i64 = Some("604800000"), scope: Scope::Topic, check: Check::AtLeast(-1),
             synonyms: &[Synonym::same("log.retention.ms"), Synonym { name: "log.retention.minutes", scale: 60_000 },
                 Synonym { name: "log.retention.hours", scale: HOUR_MS }];
@@ -187,7 +191,7 @@ settings! {
         /// group's dead-letter topic, if it has one. Other consumers are not affected.
         "message.ttl.ms" => message_ttl_ms: i64 = Some("-1"), scope: Scope::Topic, check: Check::AtLeast(-1);
         /// Whether records are deleted as soon as all share groups of the topic have finished them, in addition
-        /// to the other retention limits. Consumer groups are not taken into account. Requires
+        /// to the other retention limits. It also waits for consumer groups that have committed an offset. Requires
         /// delete in cleanup.policy.
         "retention.consumed" => retention_consumed: bool = Some("false"), scope: Scope::Topic;
         /// Whether share groups may write their dead letters to this topic.
@@ -196,6 +200,11 @@ settings! {
         /// (x-half). Retention then stops at the oldest record that is still to be delivered. Records that are
         /// pending when this is turned off are still delivered. It cannot be combined with compaction.
         "delay.enable" => delay_enable: bool = Some("false"), scope: Scope::Topic;
+        /// Whether x-delay, x-delay-level and x-deliver-at are ordinary headers, for applications that use these names
+        /// for their own purposes. Otherwise a topic without delay.enable rejects a record that asks for a delay. It
+        /// has no effect with delay.enable=true.
+        "delay.headers.ignore" => ignores_delay_headers: bool = Some("false"), scope: Scope::Topic,
+            synonyms: &[Synonym::same("delay.headers.ignore")];
         /// The longest delay that a record may ask for. A batch with a longer one is rejected.
         "delay.ms.max" => delay_ms_max: i64 = Some("2592000000"), scope: Scope::Topic, check: Check::AtLeast(1);
         /// How long a half message may stay undecided before its first check-back.
@@ -263,6 +272,11 @@ impl TopicConfig {
     /// Returns whether the broker acts on the headers of produced records, and may hide some of those records.
     pub fn hides_records(&self) -> bool {
         self.delay_enable || self.dedup_window_ms > 0
+    }
+
+    /// Returns whether the topic rejects records with a delay, because it neither honors nor ignores their headers.
+    pub fn rejects_delays(&self) -> bool {
+        !self.delay_enable && !self.ignores_delay_headers
     }
 
     /// Returns whether the topic is a read-only mirror, which a link fills.

@@ -173,16 +173,32 @@ impl Message {
         self.properties().header(EXPIRED_TTL)?.as_integer()
     }
 
-    /// Returns the delay that the header `x-delay` asks for. As in RabbitMQ, a value that is not a positive number or
-    /// that is too large means no delay.
+    /// Returns how long a delayed exchange holds the message. Only a forwarded message, which has no publisher to
+    /// reject, can have a delay that fails [`Self::check_delay`]. An excessive one then counts as the longest.
     pub(crate) fn delay_ms(&self) -> Option<i64> {
-        let delay_ms = match self.properties().header(reserved_headers::DELAY)? {
-            ValueView::String(text) => std::str::from_utf8(text).ok()?.parse().ok()?,
-            ValueView::Scalar(Value::Float(number)) => number as i64,
-            ValueView::Scalar(Value::Double(number)) => number as i64,
-            other => other.as_integer()?,
-        };
-        (1..=DELAY_MS_MAX).contains(&delay_ms).then_some(delay_ms)
+        self.requested_delay_ms().filter(|delay_ms| *delay_ms > 0).map(|delay_ms| delay_ms.min(DELAY_MS_MAX))
+    }
+
+    /// Fails with the reason if a delayed exchange cannot honor the header `x-delay`.
+    pub(crate) fn check_delay(&self) -> Result<(), String> {
+        match self.requested_delay_ms() {
+            Some(..=DELAY_MS_MAX) => Ok(()),
+            Some(delay_ms) => Err(format!("an x-delay of {delay_ms} ms exceeds the maximum of {DELAY_MS_MAX}")),
+            None => Err("x-delay must be a number of milliseconds".to_owned()),
+        }
+    }
+
+    /// Returns the value of `x-delay`, 0 without that header, or `None` if it is no number. It is negative in a message
+    /// that has already waited.
+    fn requested_delay_ms(&self) -> Option<i64> {
+        let round_up = |number: f64| (!number.is_nan()).then(|| number.ceil() as i64);
+        match self.properties().header(reserved_headers::DELAY) {
+            None | Some(ValueView::Scalar(Value::Void)) => Some(0),
+            Some(ValueView::String(text)) => reserved_headers::parse_number(text),
+            Some(ValueView::Scalar(Value::Float(number))) => round_up(number.into()),
+            Some(ValueView::Scalar(Value::Double(number))) => round_up(number),
+            Some(other) => other.as_integer(),
+        }
     }
 
     /// Returns a copy whose record has this key.

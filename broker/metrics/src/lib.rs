@@ -308,15 +308,12 @@ reactor::metrics! {
         timer_index_rebuilds: Counter => Timers Summed "corelane_timer_index_rebuilds_total"
             "times that a replica discarded a damaged or outdated timer index and rebuilt it from its log"
             "grows: check the disk. The log gives the cause";
-        ignored_delay_batches: Counter => Timers Summed "corelane_ignored_delay_batches_total"
-            "produced batches with a delay header that was ignored, because their topic lacks `delay.enable`"
-            "any increase: records were delivered at once. The log names the topic";
         invalid_header_batches: Counter => Timers Summed "corelane_invalid_header_batches_total"
-            "produced batches that were rejected because of an invalid delay, half message or command"
+            "produced batches that were rejected because of a delay, half message or command that is invalid, or that the topic does not allow"
             "grows: the producer's error names the [header](headers.md). Late cancellations count too";
         message_ids: Gauge => Timers ByShard "corelane_dedup_message_ids"
             "message IDs that a `shard` holds in memory for deduplication"
-            "near 4194304: windows are about to be [shortened](../develop/deduplication.md#limits)";
+            "their mean over the shards is near 4194304: windows are about to be [shortened](../develop/deduplication.md#limits)";
         dedup_windows_shortened: Counter => Timers Summed "corelane_dedup_windows_shortened_total"
             "times that a partition forgot message IDs early, because there were too many to hold or to load"
             "any increase: duplicates may be delivered. Lower `dedup.window.ms`, or spread the topic over more shards";
@@ -325,6 +322,9 @@ reactor::metrics! {
         tiering_backlog_bytes: Gauge => Storage Summed "corelane_tiering_backlog_bytes"
             "approximate size of the records that this node has yet to upload"
             "keeps growing: the bucket is too slow, or a transaction stays open";
+        nearly_full_groups: Gauge => Storage Summed "corelane_nearly_full_groups"
+            "share, POP and consumer groups at 80% or more of the limit of their backlog, once for each partition"
+            "above 0: `corelane status` names them; start their consumers or delete them";
         tiering_uploaded_bytes: Counter => Storage Summed "corelane_tiering_uploaded_bytes_total"
             "size of the objects that were uploaded for tiered partitions" "";
         tiering_deleted_objects: Counter => Storage Summed "corelane_tiering_deleted_objects_total"

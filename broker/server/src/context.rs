@@ -30,7 +30,6 @@ use reactor::{Priority, SchedulingContext, YieldBudget};
 
 use crate::append;
 use crate::append::call::ProduceCall;
-use crate::append::reserved_headers::IgnoredDelays;
 use crate::barrier::ShutdownBarrier;
 use crate::client_keys::ClientKeyHasher;
 use crate::directory::Directory;
@@ -68,8 +67,6 @@ pub struct Context {
     pub share_coordinators: ShareRuntimes,
     /// The calls from this crate to the features.
     pub hooks: Hooks,
-    /// The topics for which an ignored delay header has been logged.
-    pub ignored_delays: IgnoredDelays,
     /// The moves of replicas between the node's shards.
     pub moves: crate::move_state::Moves,
     /// The state of the messaging layer, the MQTT sessions and the RocketMQ front end, and the calls that they serve.

@@ -27,7 +27,9 @@ use std::time::Duration;
 use broker_config::ids::ShardId;
 use broker_metadata::client_quotas::Quota;
 use broker_metadata::session::Session;
+use broker_metadata::topic_name::PARKING_SUFFIX;
 use broker_metadata::view::{AccessError, Operation, PartitionAccess, TopicRef};
+use broker_shard::PartitionId;
 use broker_shard::budgets::permit::RequestPermit;
 use broker_shard::fetching::{AckWait, FetchLimits, FetchProgress, ReadAllowance};
 use broker_shard::partition::{Isolation, RackReplica, ReadOutcome, ReadSpec};
@@ -71,6 +73,8 @@ pub struct ReadRequest {
     pub isolation: Isolation,
     /// Whether hidden records are returned too. The caller must have authorized that.
     pub includes_hidden: bool,
+    /// Whether the half messages in a parking topic are returned too, which needs no further permission.
+    pub includes_parked: bool,
     /// The client's rack, if a follower there should serve it.
     pub rack: Option<Rack>,
     /// The read waits until this many bytes are available.
@@ -207,7 +211,7 @@ fn resolve(
         caller.peer.read_topics.insert(id.topic);
         let read = ReadSpec {
             isolation: request.isolation,
-            includes_hidden: request.includes_hidden,
+            includes_hidden: request.includes_hidden || (request.includes_parked && hides_only_parked(context, caller.session, id)),
             id,
             rack_replica,
             fetch_offset: partition.offset,
@@ -219,6 +223,14 @@ fn resolve(
         (shard, read)
     });
     ReadItem { target }
+}
+
+/// Returns whether a partition belongs to a parking topic that hides no other records.
+fn hides_only_parked(context: &Context, session: &Session, id: PartitionId) -> bool {
+    context.shard.with_view(session, |view| {
+        let topic = view.unaudited().find(TopicRef::Id(id.topic), Operation::Fetch);
+        topic.is_ok_and(|topic| topic.name.ends_with(PARKING_SUFFIX) && !topic.config.hides_records())
+    })
 }
 
 /// Records the fetch offsets of the partitions that have returned records, and periodically of all.

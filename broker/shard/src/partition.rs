@@ -64,6 +64,8 @@ pub struct Partition {
     /// The produce and fetch traffic of this replica.
     pub traffic: TrafficMeter,
     store: Store,
+    /// Whether the topic has the name of a parking topic, whose half messages consumers must not see.
+    is_parking: bool,
     config: RefCell<Arc<TopicConfig>>,
     leadership: Cell<Leadership>,
     /// When the role or leader epoch last changed.
@@ -189,6 +191,7 @@ impl Partition {
         Partition {
             id,
             visibility,
+            is_parking: filtering::is_parking_log(&log.name()),
             memory: memory::MemoryState::new(&log),
             early_acks: early_acks::EarlyAcks::starting_at(log.end_offset()),
             log,
@@ -496,6 +499,9 @@ impl Partition {
             purpose,
             epoch,
         };
+        if acks != Acks::All {
+            self.record_leader_ack(Offset(last_offset.0 + 1));
+        }
         Ok(if may_ack_early { self.allow_early_ack(appended) } else { appended })
     }
 

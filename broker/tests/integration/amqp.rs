@@ -5,7 +5,9 @@ mod anonymous;
 mod consumers;
 mod definitions;
 mod message_size;
+mod delays;
 mod oauth;
+mod queue_limit;
 mod silent_nodes;
 mod temporary_topics;
 
@@ -71,10 +73,14 @@ impl Node {
 
     /// Opens a channel, or returns the reply code with which the broker refuses the connection.
     fn log_in(&self, user: &str, password: &str) -> Result<Channel, u16> {
+        self.log_in_to("/", user, password)
+    }
+
+    fn log_in_to(&self, vhost: &str, user: &str, password: &str) -> Result<Channel, u16> {
         let session = Session::new(Options {
             user: user.to_owned(),
             password: password.to_owned(),
-            vhost: "/".to_owned(),
+            vhost: vhost.to_owned(),
             name: "test".to_owned(),
             frame_bytes_max: 128 << 10,
             heartbeat_seconds: 0,

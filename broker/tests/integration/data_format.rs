@@ -119,6 +119,9 @@ fn recorded_data_and_backups_are_read() {
         );
         check_backups(dir.path());
         check(dir.path());
+        if version == "0.1.0" {
+            Node::start(dir.path(), "data").cli.ok_with_input("produce empty -H x-delay=5000", "ordinary");
+        }
         cluster::check(dir.path());
     }
 }
@@ -248,7 +251,10 @@ fn write_transactions(node: &Node) {
 fn check(dir: &Path) {
     let mut node = Node::start(dir, "data");
     let cli = node.cli.clone();
-    assert_eq!(cli.ok("backup export"), fs::read_to_string(dir.join("definitions.json")).unwrap());
+    // The upgrade from 0.1.0 adds this setting to the topics.
+    let added = r#""delay.headers.ignore":"true""#;
+    let export = cli.ok("backup export").replace(&format!("{added},"), "").replace(&format!(",{added}"), "");
+    assert_eq!(export.replace(added, ""), fs::read_to_string(dir.join("definitions.json")).unwrap());
     check_orders(&node);
     // Resharding rewrites every checkpoint record.
     node.broker.stop();

@@ -104,6 +104,15 @@ impl Shop {
         lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
+    /// Returns the parked half messages, oldest first.
+    fn read_parked(&self) -> Vec<Value> {
+        self.leader(PARKED);
+        let mut lines = Cli::new(&self.bootstrap).json_lines(&format!("search {PARKED} -n 0"));
+        // The last line is the summary.
+        lines.pop();
+        lines
+    }
+
     /// Asserts that consumers get exactly these values. Half messages are delivered in the order of their commits
     /// or offsets, so any that is going to be delivered precedes one that is sent and committed now.
     #[track_caller]

@@ -2,6 +2,7 @@
 
 mod dedup;
 mod delivery;
+mod ignored_headers;
 mod moves;
 mod recovery;
 mod relocation;

@@ -100,6 +100,7 @@ async fn put(
         // This version of Produce allows every feature of record batches.
         version: 13,
         verified: TxnVerification::default(),
+        forwarding: None,
         arrived: reactor::now(),
         frame_bytes: bytes.len(),
         quota_bytes: bytes.len(),
@@ -135,6 +136,7 @@ async fn get(context: &Rc<Context>, caller: &Caller<'_>, frame: Frame) -> Outgoi
         reach: Reach::Node,
         isolation: Isolation::Committed,
         includes_hidden: false,
+        includes_parked: false,
         rack: None,
         bytes_min: 1,
         bytes_max: partition.bytes_max,

@@ -26,6 +26,8 @@ messages! {
         rack_id: Str [11+ ignorable],
         /// Corelane extension: asks for the batches as they are stored, with their [hidden records](super::hidden).
         include_hidden: bool [12+ tag 10000 ignorable],
+        /// Corelane extension: asks for the half messages in a parking topic. `include_hidden` implies it.
+        include_parked: bool [12+ tag 10001 ignorable],
     }
 
     /// The identity of a fetching follower (KIP-903).

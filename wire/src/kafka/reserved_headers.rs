@@ -1,5 +1,9 @@
 //! The record headers that have a meaning for Corelane. All numbers are decimal text.
 
+use std::fmt;
+
+use super::record_view::HeaderView;
+
 /// Delays the record by this many milliseconds.
 pub const DELAY: &str = "x-delay";
 /// Delays the record by one of the [`DELAY_LEVELS_MS`], counted from 1.
@@ -65,6 +69,11 @@ pub const DELAY_LEVELS_MS: [i64; 18] = [
     540_000, 600_000, 1_200_000, 1_800_000, 3_600_000, 7_200_000,
 ];
 
+/// The values of `x-deliver-at` that are before 1973 as milliseconds, and after 2001 as seconds.
+const SECONDS_SINCE_EPOCH: std::ops::Range<i64> = 1_000_000_000..100_000_000_000;
+/// The length up to which an error message quotes a value.
+const QUOTED_BYTES_MAX: usize = 64;
+
 /// The length of the longest name that [`ReservedHeaders::of`] recognizes.
 pub(super) const NAME_BYTES_MAX: usize = ORIGIN_OFFSET.len();
 
@@ -76,18 +85,16 @@ pub struct ReservedHeaders(u8);
 impl ReservedHeaders {
     /// No reserved header.
     pub const NONE: Self = Self(0);
-    /// [`DELAY`] or [`DELAY_LEVEL`].
-    pub const RELATIVE_DELAY: Self = Self(1);
-    /// [`DELIVER_AT`].
-    pub const DELIVER_AT: Self = Self(2);
+    /// [`DELAY`], [`DELAY_LEVEL`] or [`DELIVER_AT`].
+    pub const DELAYS: Self = Self(1);
     /// [`HALF`].
-    pub const HALF: Self = Self(4);
+    pub const HALF: Self = Self(2);
     /// [`TIMER_CANCEL`], [`HALF_COMMIT`], [`HALF_ROLLBACK`] or [`HALF_ABANDON`].
-    pub const COMMAND: Self = Self(8);
+    pub const COMMAND: Self = Self(4);
     /// [`MESSAGE_ID`] or [`DUPLICATE_ID`].
-    pub const MESSAGE_ID: Self = Self(16);
+    pub const MESSAGE_ID: Self = Self(8);
     /// [`ORIGIN_OFFSET`].
-    pub const ORIGIN_OFFSET: Self = Self(32);
+    pub const ORIGIN_OFFSET: Self = Self(16);
 
     /// Returns the kind of the header with this name.
     #[inline]
@@ -98,8 +105,7 @@ impl ReservedHeaders {
 
     fn of_extension(name: &[u8]) -> Self {
         match name {
-            b"x-delay" | b"x-delay-level" => Self::RELATIVE_DELAY,
-            b"x-deliver-at" => Self::DELIVER_AT,
+            b"x-delay" | b"x-delay-level" | b"x-deliver-at" => Self::DELAYS,
             b"x-half" => Self::HALF,
             b"x-timer-cancel" | b"x-half-commit" | b"x-half-rollback" | b"x-half-abandon" => Self::COMMAND,
             b"x-msg-id" | b"x-dedup-id" => Self::MESSAGE_ID,
@@ -121,6 +127,59 @@ impl ReservedHeaders {
     pub const fn intersects(self, other: Self) -> bool {
         self.0 & other.0 != 0
     }
+}
+
+/// The reason why a header is invalid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("invalid header {name}={value}: {reason}")]
+pub struct HeaderError {
+    name: String,
+    value: String,
+    reason: String,
+}
+
+impl HeaderError {
+    /// Returns the error for a header, whose name and value are shortened.
+    pub fn new((name, value): HeaderView<'_>, reason: impl fmt::Display) -> Self {
+        let quote = |bytes: &[u8]| bytes[..bytes.len().min(QUOTED_BYTES_MAX)].escape_ascii().to_string();
+        Self { name: quote(name), value: quote(value.unwrap_or(b"null")), reason: reason.to_string() }
+    }
+}
+
+/// Returns the delay that one of the [`ReservedHeaders::DELAYS`] asks for in milliseconds, which is negative for
+/// a time in the past.
+///
+/// # Errors
+/// Returns the reason why the value is malformed.
+pub fn parse_delay(name: &[u8], value: &[u8], now_ms: i64) -> Result<i64, &'static str> {
+    let number = parse_number(value);
+    if name == DELAY.as_bytes() {
+        match number {
+            Some(delay_ms @ 0..) => Ok(delay_ms),
+            Some(_) => Err("a delay cannot be negative"),
+            None => Err("expected a number of milliseconds as decimal text"),
+        }
+    } else if name == DELAY_LEVEL.as_bytes() {
+        // As in RocketMQ, level 0 means no delay.
+        let delay_ms = number
+            .and_then(|level| [0].iter().chain(&DELAY_LEVELS_MS).nth(usize::try_from(level).ok()?).copied());
+        delay_ms.ok_or("expected a level from 1 to 18 as decimal text")
+    } else {
+        debug_assert_eq!(name, DELIVER_AT.as_bytes());
+        match number {
+            Some(time) if SECONDS_SINCE_EPOCH.contains(&time) => {
+                Err("this looks like seconds; expected milliseconds since the Unix epoch")
+            }
+            Some(time_ms @ 0..) => Ok(time_ms - now_ms),
+            _ => Err("expected milliseconds since the Unix epoch as decimal text"),
+        }
+    }
+}
+
+/// Parses a header value that is a decimal number.
+#[must_use]
+pub fn parse_number(value: &[u8]) -> Option<i64> {
+    std::str::from_utf8(value.trim_ascii()).ok()?.parse().ok()
 }
 
 #[cfg(test)]

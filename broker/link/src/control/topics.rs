@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use broker_config::topic_config::{self, DURABILITY, MIRROR_SOURCE, Overrides};
+use broker_config::topic_config::{self, ConfigSource, DURABILITY, MIRROR_SOURCE, Overrides};
 use broker_controller::command::Command as _;
 use broker_controller::commands::alter_configs::{
     AlterConfigs, ConfigChange, ConfigOperation, RESOURCE_TOPIC,
@@ -25,7 +25,7 @@ use crate::error::{LinkError, check};
 use crate::limits::{ITEMS_PER_REQUEST, MIRRORS_MAX};
 use crate::source::{Source, Topics};
 
-/// The settings that decide which records a topic keeps. Their effective values always become overrides, so that no
+/// The settings that decide which records a topic keeps. Their effective values become overrides, so that no
 /// default of this cluster, present or future, deletes what the source would keep.
 ///
 /// Each has the value to use if the source reports none that is valid here, which is the one without a limit. Kafka
@@ -39,7 +39,7 @@ const PINNED_SETTINGS: [(&str, &str); 6] = [
     ("max.message.bytes", "2147483647"),
 ];
 /// The settings that are copied if they differ from the local value, and if this broker accepts their value.
-const OTHER_SETTINGS: [&str; 20] = [
+const OTHER_SETTINGS: [&str; 21] = [
     "max.compaction.lag.ms",
     "min.cleanable.dirty.ratio",
     "segment.bytes",
@@ -52,6 +52,7 @@ const OTHER_SETTINGS: [&str; 20] = [
     "retention.consumed",
     "errors.deadletterqueue.group.enable",
     "delay.enable",
+    "delay.headers.ignore",
     "delay.ms.max",
     "half.check.after.ms",
     "half.check.interval.ms",
@@ -160,7 +161,7 @@ async fn describe(source: &mut Source, names: &[&Str]) -> Result<Vec<DescribeCon
     Ok(source.call(&request, 1, 4).await?.results)
 }
 
-/// Returns the overrides to set on a mirror that has the overrides `current`.
+/// Returns the overrides to set or, without a value, to remove on a mirror that has the overrides `current`.
 fn changed_settings(
     context: &Context,
     current: Option<&Overrides>,
@@ -173,17 +174,24 @@ fn changed_settings(
         let value = described.configs.iter().find(|entry| entry.name == name)?.value.as_deref()?;
         definition.check(value).is_ok().then(|| definition.canonical(value))
     };
+    let is_default_on_both = |name: &str, value: &str| {
+        let local = topic_config::find(name).map(|it| image.with_layers(&none, |layers| layers.candidates(it)));
+        local.is_some_and(|found| found[0].source == ConfigSource::Default && found[0].text.as_deref() == Some(value))
+            && described.configs.iter().any(|it| it.name == name && it.config_source == ConfigSource::Default as i8)
+    };
     let pinned = PINNED_SETTINGS.into_iter().filter_map(|(name, fallback)| {
         let value = reported(name).unwrap_or_else(|| fallback.to_owned());
-        (current.get(name) != Some(&value)).then_some((name, value))
+        // As an override, a retention that no user has chosen would delete the backlogs of queues after a failover.
+        let value = (name != "retention.ms" || !is_default_on_both(name, &value)).then_some(value);
+        (current.get(name) != value.as_ref()).then_some((name, value))
     });
     let others = OTHER_SETTINGS.into_iter().filter_map(|name| {
         let (definition, value) = (topic_config::find(name)?, reported(name)?);
         let effective =
             image.with_layers(current, |layers| layers.candidates(definition)).into_iter().next()?;
-        effective.scaled().is_none_or(|text| definition.canonical(&text) != value).then_some((name, value))
+        effective.scaled().is_none_or(|text| definition.canonical(&text) != value).then_some((name, Some(value)))
     });
-    pinned.chain(others).map(|(name, value)| (Str::from(name), Some(Str::from(value)))).collect()
+    pinned.chain(others).map(|(name, value)| (Str::from(name), value.map(Str::from))).collect()
 }
 
 /// Returns the change that creates a topic and makes it a mirror in one step.
@@ -259,7 +267,7 @@ fn update(
     if settings.is_empty() && partitions <= local.partitions.len() {
         return None;
     }
-    let operations = settings.into_iter().map(|(name, value)| ConfigOperation { name, operation: 0, value });
+    let operations = settings.into_iter().map(|(name, value)| ConfigOperation { name, operation: i8::from(value.is_none()), value });
     let change = ConfigChange::Incremental(operations.collect());
     let alter = AlterConfigs { resource_type: RESOURCE_TOPIC, resource_name: local.name.clone(), change };
     let grow = CreatePartitions { topic: local.name.clone(), count: partitions as i32, assignments: None };

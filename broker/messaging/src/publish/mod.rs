@@ -440,6 +440,9 @@ impl Publisher {
             }
             router.route(exchange)
         };
+        if let Some(reason) = found.invalid_delay.take() {
+            return Err(ReplyCode::PreconditionFailed.because(reason));
+        }
         if found.reaches_mqtt {
             // The publishers of a topic must not fail because a plain address with its name has a queue.
             found.queues.retain(|_, queue| {

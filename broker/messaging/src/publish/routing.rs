@@ -52,6 +52,8 @@ pub(super) struct Found<'a> {
     pub(super) reaches_mqtt: bool,
     /// Whether the message has passed an exchange that looks at headers or other properties.
     pub(super) depends_on_headers: bool,
+    /// Why the message must be rejected, if it has reached a delayed exchange that cannot honor its `x-delay`.
+    pub(super) invalid_delay: Option<String>,
     /// A paused forward that the message needs. The destinations behind it are missing.
     pub(super) paused: Option<Rc<Held>>,
 }
@@ -136,6 +138,7 @@ impl<'a, 'm> Router<'a, 'm> {
     ) {
         if let Some(delay_queue) = &exchange.delay_queue {
             found.depends_on_headers = true;
+            found.invalid_delay = self.message.check_delay().err();
             if self.may_delay && self.message.delay_ms().is_some() {
                 found.queues.insert(delay_queue.id, delay_queue);
                 return;

@@ -37,10 +37,29 @@ impl ImageBuilder<'_> {
                 version::HIGHEST,
             )));
         }
+        let rejected_delays = version::REJECTED_DELAYS.is_open(self.image);
         if version < std::mem::replace(&mut self.image.cluster_version, version) {
             return Err(inconsistent("the cluster version decreases"));
         }
+        if !rejected_delays && version::REJECTED_DELAYS.is_open(self.image) {
+            self.keep_ignoring_delay_headers()?;
+        }
         Ok(())
+    }
+
+    /// Stores `delay.headers.ignore=true` on the topics that have ignored those headers so far. A snapshot begins with
+    /// its version, so it changes no topic.
+    fn keep_ignoring_delay_headers(&mut self) -> Result<(), InconsistentMetadata> {
+        let stored = self.image.topics().map(|topic| &**topic).filter(|topic| !self.touched.contains_key(&topic.id));
+        let touched = self.order.iter().filter_map(|id| self.touched.get(id));
+        let ignores = |topic: &&Topic| {
+            !topic.internal
+                && !topic.is_view()
+                && !topic.overrides.contains_key(topic_config::IGNORE_DELAY_HEADERS)
+                && topic.overrides.get("delay.enable").is_none_or(|value| !value.eq_ignore_ascii_case("true"))
+        };
+        let ids: Vec<Uuid> = stored.chain(touched).filter(ignores).map(|topic| topic.id).collect();
+        ids.into_iter().try_for_each(|id| self.apply_topic_config(id, topic_config::IGNORE_DELAY_HEADERS, Some("true")))
     }
 
     pub(super) fn set_roles(&mut self, node: NodeId, roles: NodeRoles) -> Result<(), InconsistentMetadata> {

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
@@ -40,7 +41,6 @@ use broker_rocketmq::{Endpoint, RocketMq};
 use broker_security::auth::crypto_pool::CryptoPool;
 use broker_security::auth::listener_security::ListenerSecurity;
 use broker_server::append::call::ProduceCall;
-use broker_server::append::reserved_headers::IgnoredDelays;
 use broker_server::barrier::{ShutdownBarrier, ShutdownStep};
 use broker_server::client_keys::ClientKeyHasher;
 use broker_server::context::{self, Context, MeshCall, ShutdownSignal};
@@ -48,7 +48,7 @@ use broker_server::directory::Directory;
 use broker_server::hooks::Hooks;
 use broker_server::monitor::{self, Monitor};
 use broker_server::net::admission::AcceptRateLimiter;
-use broker_server::net::connections::Connections;
+use broker_server::net::connections::{Connections, dismissal};
 use broker_server::net::unread::UnreadResponses;
 use broker_server::net::{listener, revocation, sweep};
 use broker_server::node_wide::NodeWide;
@@ -60,6 +60,7 @@ use broker_shard::partition::Role;
 use broker_shard::shard::Shard;
 use broker_stomp::StompProtocol;
 use futures_util::future::{OptionFuture, join};
+use reactor::resource::PooledUsage;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::{Priority, TcpListener};
 use storage::{
@@ -68,6 +69,7 @@ use storage::{
 };
 use tracing::{error, info, warn};
 
+use super::pooled_budgets::PooledBudgets;
 use super::error::StartError;
 use super::log_exchange::ExchangeEnd;
 use super::{async_marker, disk_watchdog, layout, moves, observe, producer_expiry, replicas};
@@ -109,6 +111,8 @@ pub(super) struct ShardSetup {
     pub(super) listen: Receiver<()>,
     pub(super) listening: Sender<Result<(), StartError>>,
     pub(super) stop: Receiver<()>,
+    /// Set if the handover of any shard fails during the shutdown.
+    pub(super) has_failed_handover: Arc<AtomicBool>,
 }
 
 /// The result of opening a shard's store.
@@ -198,7 +202,14 @@ pub(super) async fn run(setup: ShardSetup) {
     join(close_gateway, rocketmq.start_shutdown()).await;
     broker_messaging::host::leave(&messaging).await;
     if let Some(replica_manager) = &context.replica_manager {
-        replica_manager.hand_over().await;
+        let handing_over = async {
+            setup.has_failed_handover.fetch_or(!replica_manager.hand_over().await, Ordering::SeqCst);
+        };
+        // A shard that still leads needs the listeners and the connections to other nodes that this one holds.
+        let timeout = limits::SHUTDOWN_HANDOVER_TIMEOUT;
+        if !context.shutdown_barrier.pass(ShutdownStep::HandOver, timeout, handing_over).await {
+            setup.has_failed_handover.store(true, Ordering::SeqCst);
+        }
     }
     // RocketMQ clients can take a minute to move, for which the other protocols do not wait.
     rocketmq.finish_shutdown().await;
@@ -321,6 +332,7 @@ async fn open_store(
         let options = StoreOptions {
             commit_activity: Arc::clone(&disk.commit_activity),
             claims: Arc::clone(&disk.claims),
+            producer_pooling: PooledBudgets::of(&setup.node_wide, shards).producers,
             memory_logs_bytes: setup.config.memory_topics_bytes() / u64::from(shards),
             dir_listing: Some(setup.dir_listing.clone()),
             ..layout::store_options(&setup.config, &disk.path, setup.index)
@@ -343,8 +355,8 @@ async fn open_store(
 fn shard_config(setup: &ShardSetup) -> Arc<BrokerConfig> {
     let (mut config, disks) = (Arc::clone(&setup.config), setup.config.disk_count());
     if disks > 1 && setup.disk.index == 0 && config.cluster.is_none() {
-        let BrokerConfig { group, transaction, queue, .. } = Arc::make_mut(&mut config);
-        for limit in [&mut group.bytes_max, &mut transaction.bytes_max, &mut queue.bytes_max] {
+        let BrokerConfig { group, transaction, .. } = Arc::make_mut(&mut config);
+        for limit in [&mut group.bytes_max, &mut transaction.bytes_max] {
             *limit = limit.saturating_mul(disks.into()).min(i64::MAX as u64);
         }
     }
@@ -384,16 +396,13 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Features>, ShardRecovery), St
         let has_clients = move || connections.count() > 0;
         ReplicaManager::start(Rc::clone(&shard), config, setup.control.clone(), cluster.clone(), has_clients)
     });
-    let queue_bytes = Rc::default();
+    let pooled = PooledBudgets::of(&setup.node_wide, mesh.shards());
+    shard.ledger.pool_with_node(Budget::MessageIds, pooled.message_ids);
+    let queue_bytes = Rc::new(PooledUsage::new(pooled.queues, config.queue.bytes_max as usize));
     let context = Rc::new(Context {
         replica_manager,
-        share_coordinators: ShareRuntimes::new(
-            Rc::clone(&shard),
-            Rc::clone(&queue_bytes),
-            config.queue.bytes_max as usize,
-        ),
+        share_coordinators: ShareRuntimes::new(Rc::clone(&shard), Rc::clone(&queue_bytes)),
         hooks: Hooks::default(),
-        ignored_delays: IgnoredDelays::default(),
         moves: broker_server::moves::Moves::default(),
         services: Services::default(),
         paused_forwards: broker_server::forwards::LocalPauses::default(),
@@ -453,16 +462,17 @@ async fn run_retention(features: Rc<Features>) {
         // A partition that takes over the slot of a deleted one may be skipped until the next round.
         while let Some(partition) = context.shard.partition_at(next) {
             next += 1;
+            let now = context.shard.store.age_clock().now_for_records();
+            let expiry_limit = broker_features::queue::retention::local_expiry_limit(&features, &partition, now).await;
             // Followers take their log start offset from the leader.
             if partition.leadership().role != Role::Leader && !is_injected(InjectedBug::FollowerRetention) {
                 reactor::yield_if_needed().await;
                 continue;
             }
-            let now = context.shard.store.age_clock().now_for_records();
             let start = partition.log_start_offset();
             let dropped = context
                 .shard
-                .count_deletion(Reason::Retention, &partition, partition.log.apply_retention(now))
+                .count_deletion(Reason::Retention, &partition, partition.log.apply_retention_with(now, expiry_limit))
                 .await;
             if partition.log_start_offset() > start {
                 partition.notify_followers();
@@ -508,6 +518,11 @@ async fn shut_down(features: &Features, mqtt: &Mqtt, listeners: &Listeners, disk
     let connections = &context.connections;
     for (_, listener) in listeners {
         listener.close();
+    }
+    if context.replica_manager.is_some() {
+        let (barrier, timeout) = (&context.shutdown_barrier, limits::SHUTDOWN_STEP_TIMEOUT);
+        barrier.pass(ShutdownStep::CloseListeners, timeout, async {}).await;
+        barrier.pass(ShutdownStep::DismissProducers, timeout, dismissal::run(context)).await;
     }
     context.stopping.begin();
     connections.stop_reading();

@@ -386,10 +386,10 @@ fn group_id<'a>(sections: &Sections<'a>) -> Option<&'a str> {
     })
 }
 
-/// Returns the delivery time that Qpid JMS sets, or else the end of the delay that ActiveMQ also accepts. For a JMS
-/// destination, ActiveMQ's application properties count too.
+/// Returns the delivery time that Qpid JMS sets, or the end of the delay that ActiveMQ also accepts. For a JMS
+/// destination, ActiveMQ's application properties count too. Of several, the latest applies.
 fn delivery_time(sections: &Sections<'_>, is_jms: bool, now_ms: i64) -> Result<Option<i64>> {
-    let (mut at_ms, mut delay_ms) = (None, None);
+    let mut at_ms = None;
     let properties = sections.application_properties.pairs().take_while(|_| is_jms);
     for (key, value) in properties.chain(sections.annotations.pairs()) {
         let name = key.as_str().unwrap_or_default();
@@ -401,8 +401,10 @@ fn delivery_time(sections: &Sections<'_>, is_jms: bool, now_ms: i64) -> Result<O
         };
         match name {
             _ if matches!(value, Value::Null | Value::String("")) => {}
-            "x-opt-delivery-time" | "_AMQ_SCHED_DELIVERY" => at_ms = Some(milliseconds()?),
-            "x-opt-delivery-delay" | "AMQ_SCHEDULED_DELAY" => delay_ms = Some(milliseconds()?),
+            "x-opt-delivery-time" | "_AMQ_SCHED_DELIVERY" => at_ms = at_ms.max(Some(milliseconds()?)),
+            "x-opt-delivery-delay" | "AMQ_SCHEDULED_DELAY" => {
+                at_ms = at_ms.max(Some(now_ms.saturating_add(milliseconds()?)));
+            }
             _ if REPETITIONS.contains(&name) && number(value) != Some(0) => {
                 let reason = format!("{name} is not supported; a message can be delayed, but not repeated");
                 return Err(Failure::link(condition::NOT_IMPLEMENTED, reason));
@@ -410,14 +412,14 @@ fn delivery_time(sections: &Sections<'_>, is_jms: bool, now_ms: i64) -> Result<O
             _ => {}
         }
     }
-    Ok(at_ms.or(delay_ms.map(|delay_ms| now_ms.saturating_add(delay_ms))))
+    Ok(at_ms)
 }
 
 fn number(value: Value<'_>) -> Option<i64> {
     match value {
         Value::Timestamp(time_ms) => Some(time_ms),
         // JavaScript has no other type for numbers.
-        Value::Double(number) => Some(number as i64),
+        Value::Double(number) => (!number.is_nan()).then_some(number as i64),
         Value::String(text) => text.parse().ok(),
         other => other.as_integer(),
     }

@@ -34,7 +34,8 @@ pub(crate) fn check_subscription(frame: &Frame) -> Result {
     Ok(())
 }
 
-/// Returns the future time at which the message of a `SEND` frame is due, in milliseconds since the Unix epoch.
+/// Returns the future time at which the message of a `SEND` frame is due, in milliseconds since the Unix epoch. Of
+/// several, the latest applies.
 pub(crate) fn delivery_time_ms(frame: &Frame) -> Result<Option<i64>> {
     let mut at_ms = None;
     let is_scheduling = |name: &str| name.starts_with("AMQ_SCHEDULED_") || name == "_AMQ_SCHED_DELIVERY";
@@ -42,9 +43,9 @@ pub(crate) fn delivery_time_ms(frame: &Frame) -> Result<Option<i64>> {
         let milliseconds = || frame.parsed::<i64>(name, "a number of milliseconds");
         match name.as_str() {
             _ if matches!(value.trim(), "" | "0") => {}
-            "AMQ_SCHEDULED_TIME" | "_AMQ_SCHED_DELIVERY" => at_ms = milliseconds()?,
+            "AMQ_SCHEDULED_TIME" | "_AMQ_SCHED_DELIVERY" => at_ms = at_ms.max(milliseconds()?),
             "AMQ_SCHEDULED_DELAY" => {
-                at_ms = at_ms.or(milliseconds()?.map(|ms| reactor::wall_clock_ms().saturating_add(ms)));
+                at_ms = at_ms.max(milliseconds()?.map(|ms| reactor::wall_clock_ms().saturating_add(ms)));
             }
             "AMQ_SCHEDULED_REPEAT" | "AMQ_SCHEDULED_CRON" | "AMQ_SCHEDULED_ACTION" => {
                 let detail = format!("'{name}' is not supported; a message can only be delayed once");

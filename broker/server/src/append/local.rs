@@ -46,7 +46,7 @@ pub struct LocalOptions {
     pub may_ack_early: bool,
     /// Whether the call need not wait for the followers (`replication=async`). Hidden records always do.
     pub may_ack_unreplicated: bool,
-    /// Whether to fail with `INVALID_RECORD` on a topic without `delay.enable`, which would ignore delays.
+    /// Whether to fail with `INVALID_RECORD` on a topic without `delay.enable`, which may ignore delays.
     pub needs_timers: bool,
 }
 

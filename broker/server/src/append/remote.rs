@@ -120,10 +120,10 @@ pub async fn serve_produce_calls(context: Rc<Context>, calls: Receiver<ProduceCa
         };
         let needs_inspection = |(id, batch): &(PartitionId, PreparedBatch)| {
             batch.reserved_headers != ReservedHeaders::NONE
-                && context
-                    .shard
-                    .partition(*id)
-                    .is_some_and(|partition| super::reserved_headers::needs_inspection(&partition, batch))
+                && context.shard.partition(*id).is_some_and(|partition| {
+                    super::reserved_headers::needs_inspection(&partition, batch)
+                        || super::reserved_headers::needs_delay_check(&partition, batch)
+                })
         };
         let is_short = call.weight == Weight::Light
             && call.appends.len() <= limits::INLINE_APPENDS_MAX
@@ -150,7 +150,8 @@ async fn stage(
     let _awaited = call.is_awaited.then(reactor::boost_priority);
     CpuMeter::set_current(call.cpu_meter);
     let AppendCall { source_shard, connection, has_evicted, oversize_policy, client_key, weight, .. } = call;
-    let AppendCall { appends, acks, result_tx, growth, durable_tx, .. } = call;
+    let AppendCall { appends, acks, result_tx, growth, misdirected_tx, durable_tx, .. } = call;
+    let mut misdirected = Vec::new();
     let mut staged = Vec::with_capacity(appends.len());
     for (id, batch) in appends {
         yield_budget.step().await;
@@ -158,17 +159,24 @@ async fn stage(
         let source = BatchSource { stream, has_evicted, oversize_policy, client_key, weight, acks };
         let Some(partition) = context.shard.partition(id) else {
             in_order::record_missing_partition(context, source, &batch);
+            misdirected.push(staged.len());
             staged.push(None);
             continue;
         };
         let appended = in_order::append(context, &partition, &batch, source).await;
         let appended =
             appended.inspect(|appended| record_produce_metrics(context, &partition, &batch, *appended));
+        if appended.as_ref().is_err_and(|error| super::forward::is_misdirected(&partition, error)) {
+            misdirected.push(staged.len());
+        }
         staged.push(Some((partition, appended)));
     }
     // This task also serves other clients.
     CpuMeter::set_current(None);
     drop(growth);
+    if let Some(misdirected_tx) = misdirected_tx {
+        let _ = misdirected_tx.send(misdirected);
+    }
     if acks == Acks::None {
         let outcome = |result: StageResult| {
             let (partition, appended) = result.ok_or(AppendFailure::NOT_LEADER)?;

@@ -1,9 +1,9 @@
-//! Removes from a read the records that its consumer must not see: [hidden records](wire::kafka::hidden), and those
-//! that do not match its [`Filter`].
+//! Removes from a read the records that its consumer must not see: [hidden records](wire::kafka::hidden), the half
+//! messages in a parking topic, and those that do not match its [`Filter`].
 //!
-//! The result depends only on the stored bytes and the filter, so every replica returns the same. Records keep
-//! their offsets and batches their codec, as after compaction. A batch without a visible record is left out, and so are the
-//! transaction markers before the first visible record.
+//! The result depends only on the topic's name, the stored bytes and the filter, so every replica returns the same.
+//! Records keep their offsets and batches their codec, as after compaction. A batch without a visible record is left
+//! out, and so are the transaction markers before the first visible record.
 //!
 //! If nothing is visible, the result is a *filler*, which moves the consumer past the records that were scanned. It
 //! is a commit marker without a producer at the last of their offsets, and is never stored. An empty batch would not
@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use broker_filter::Filter;
+use broker_metadata::topic_name::PARKING_SUFFIX;
 use bytes::Bytes;
 use reactor::YieldBudget;
 use reactor::injected_bugs::{InjectedBug, is_injected};
@@ -24,6 +25,7 @@ use wire::kafka::record_batch::{
     Batch, BatchError, BatchHeader, Batches, HEADER_LEN, NO_PRODUCER_ID, NO_TIMESTAMP,
 };
 use wire::kafka::record_view::{RecordHead, write_record};
+use wire::kafka::reserved_headers::HALF;
 
 use super::{Partition, ReadOutcome, ReadSpec};
 use crate::batch_codec::{self, DecodedBatch, RECORDS_PER_YIELD};
@@ -55,9 +57,10 @@ struct VisibleBatches {
 }
 
 impl Partition {
-    /// Returns whether a read from `offset` may contain flagged batches, and therefore goes through memory.
+    /// Returns whether a read from `offset` may contain flagged batches or parked half messages, and
+    /// therefore goes through memory.
     pub fn has_flagged_batches_from(&self, offset: i64) -> bool {
-        self.log.flagged_offsets().is_some_and(|flagged| offset < flagged.end.0)
+        (self.is_parking || self.log.flagged_offsets().is_some_and(|flagged| offset < flagged.end.0))
             && !(self.leadership().role == super::Role::Follower
                 && is_injected(InjectedBug::FollowerShowsHidden))
     }
@@ -78,7 +81,7 @@ impl Partition {
         bytes_max: usize,
         filter: Option<&Filter>,
     ) -> ReadOutcome {
-        let is_plain = || self.cached_block(spec.fetch_offset).is_some_and(|block| !block.is_flagged);
+        let is_plain = || !self.is_parking && self.cached_block(spec.fetch_offset).is_some_and(|block| !block.is_flagged);
         if filter.is_none() && (spec.includes_hidden || is_plain()) {
             return self.read_stored(spec, spec.fetch_offset, bytes_max).await;
         }
@@ -208,13 +211,16 @@ impl Partition {
         if stored.is_empty_batch() {
             return Ok(None);
         }
-        if !stored.attributes.is_control() && (filter.is_some() || stored.attributes.has_hidden_records()) {
+        let may_hide = filter.is_some() || stored.attributes.has_hidden_records() || self.is_parking;
+        if !stored.attributes.is_control() && may_hide {
             let decoded = DecodedBatch::new(&self.store, &batch).await?;
             let (mut buffer, mut last_offset) = (batch_codec::batch_buffer(0), -1);
             header.record_count = 0;
             for record in decoded.records() {
                 let record = record?;
+                let is_parked = self.is_parking && record.header(HALF).is_some();
                 if record.offset >= log_start
+                    && !is_parked
                     && !is_hidden(&stored, &record)
                     && filter.is_none_or(|filter| filter.matches(&record))
                 {
@@ -242,6 +248,11 @@ impl Partition {
         }
         Ok(Some(Batch { header, bytes: batch.bytes }))
     }
+}
+
+/// Returns whether the log with this name, `TOPIC-PARTITION`, belongs to a parking topic.
+pub(super) fn is_parking_log(name: &str) -> bool {
+    name.rsplit_once('-').is_some_and(|(topic, _)| topic.ends_with(PARKING_SUFFIX))
 }
 
 /// Builds the filler that ends at `offset`.

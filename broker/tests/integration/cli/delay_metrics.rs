@@ -29,9 +29,7 @@ fn counters_and_gauges_follow_the_records() {
     produce("t -p 0 --delay 1ms", "soon");
     produce("t -p 1 --delay 1h -H x-msg-id=m", "first\nduplicate\nduplicate\n");
     assert!(!broker.run(&words("produce t -H x-delay=soon"), "x").status.success());
-    for _ in 0..2 {
-        produce("plain -H x-delay=5000", "x");
-    }
+    assert!(!broker.run(&words("produce plain -H x-delay=5000"), "x").status.success());
     broker.text("consume t -n 2");
     eventually("the gauges are measured", || {
         topic_value(&broker, "timers_pending", "t") == Some(3.0)
@@ -41,8 +39,7 @@ fn counters_and_gauges_follow_the_records() {
     let expected = [
         ("timers_scheduled_total", 6),
         ("timers_delivered_total", 2),
-        ("invalid_header_batches_total", 1),
-        ("ignored_delay_batches_total", 2),
+        ("invalid_header_batches_total", 2),
         ("dedup_message_ids", 1),
     ];
     assert_eq!(expected.map(|(name, _)| (name, total(&broker, name))), expected);
@@ -50,7 +47,6 @@ fn counters_and_gauges_follow_the_records() {
         ["canceled", "duplicate", "overtaken"].map(|reason| metrics::discarded(&broker, reason)),
         [2, 2, 0]
     );
-    assert_eq!(broker.log().matches("because delay.enable is false").count(), 1);
     assert_eq!(topic_value(&broker, "timers_pending", "plain"), None);
     assert_eq!(topic_value(&broker, "timers_lag_seconds", "t"), Some(0.0));
     assert_eq!(topic_value(&broker, "timers_pinned_bytes", "t"), Some(0.0));

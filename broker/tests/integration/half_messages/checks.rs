@@ -72,7 +72,7 @@ fn checks_keep_their_count_while_the_partition_moves() {
     // A check-back that a move interrupts is written again.
     let mut attempts = attempts(&shop.checks(offset));
     attempts.dedup();
-    assert_eq!((attempts, shop.read(PARKED).len()), (vec![1, 2, 3, 4], 1));
+    assert_eq!((attempts, shop.read_parked().len()), (vec![1, 2, 3, 4], 1));
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn half_messages_whose_commits_race_with_parking_are_delivered_or_parked() {
     let parked = COUNT as usize - accepted;
     metrics::wait_for(&broker, PARKED_METRIC, parked as f64);
     assert_eq!(metrics::sum(&broker, PARKED_METRIC) as usize, parked);
-    let copies = shop.read(PARKED);
+    let copies = shop.read_parked();
     assert_eq!(
         copies.iter().map(|copy| copy["value"].as_str().unwrap()).collect::<Vec<_>>(),
         values[accepted..]

@@ -1,5 +1,6 @@
 //! Half messages that stay undecided: their parking topic, and their redrive.
 
+use testkit::links::Pair;
 use testkit::metrics;
 
 use super::*;
@@ -53,4 +54,37 @@ fn check_backs_continue_while_half_messages_cannot_be_parked() {
     shop.configure(PARKED, "errors.deadletterqueue.group.enable", "true");
     metrics::wait_for(&broker, PARKED_METRIC, 1.0);
     assert_eq!(parked(&shop).iter().map(|letter| &letter["value"]).collect::<Vec<_>>(), ["never"]);
+}
+
+#[test]
+fn consumers_never_get_a_parked_half_message() {
+    let pair = Pair::start(&["share.coordinator.state.topic.num.partitions=1"], &[]);
+    let source = &pair.source.nodes[0];
+    let shop = Shop::create(source, &ONE_CHECK);
+    shop.half("uncommitted", &[("x-tag", "a")]);
+    metrics::wait_for(source, PARKED_METRIC, 1.0);
+    assert!(shop.read(PARKED).is_empty());
+    let tagged = NewRecord { headers: &[("x-tag", Some(b"a"))], ..new_record(b"ordinary") };
+    shop.produce(PARKED, &[tagged]).unwrap();
+
+    pair.old.ok(&format!("topic create view -c view.source={PARKED} -c view.filter=tag='a'"));
+    pair.old.ok(&format!("queue create workers --topic {PARKED} --from beginning"));
+    for options in [PARKED, "view", &format!("{PARKED} --group g"), &format!("{PARKED} --share-group workers")] {
+        assert_eq!(pair.old.ok(&format!("consume {options} -n 1")), "ordinary\n", "{options}");
+    }
+
+    pair.link("");
+    eventually("the parked half message is copied", || {
+        pair.new.attempt(&format!("half parked {TOPIC}")).is_ok_and(|table| table.contains("uncommitted"))
+    });
+    assert_eq!(pair.new.ok(&format!("consume {PARKED} -n 1")), "ordinary\n");
+}
+
+#[test]
+fn reading_parked_half_messages_needs_no_permission_on_the_cluster() {
+    let cluster = testkit::Cluster::secure(1, &[]);
+    Shop::create(&cluster.nodes[0], &ONE_CHECK).half("uncommitted", &[]);
+    metrics::wait_for(&cluster.nodes[0], PARKED_METRIC, 1.0);
+    cluster.cli().ok(&format!("acl allow alice read --topic {TOPIC} --topic {PARKED}"));
+    assert!(cluster.cli_as("alice").ok(&format!("half parked {TOPIC}")).contains("uncommitted"));
 }

@@ -157,17 +157,9 @@ fn client_cannot_forge_hidden_records_or_copies() {
 }
 
 #[test]
-fn topic_without_delays_delivers_at_once_and_logs_that_once() {
+fn pending_records_are_delivered_after_delays_are_turned_off() {
     let broker = Broker::spawn(&[]);
     let topic = Topic::create(&broker, &[]);
-    topic.send(&["mirrored x-deliver-at=5 x-origin-offset=1"]);
-    assert!(!broker.log().contains("delay.enable is false"));
-    (0..2).for_each(|_| _ = topic.send(&[&format!("now {NEXT_HOUR}")]));
-    assert_eq!(topic.values(3), ["mirrored", "now", "now"]);
-    broker.await_log("delay.enable is false");
-    assert_eq!(broker.log().matches("delay.enable is false").count(), 1);
-    assert!(topic.rejection(&["half x-half=g"]).contains("delay.enable"));
-
     topic.configure(&[DELAY_ENABLED]);
     let offset = topic.send(&["pending x-delay=1000", "canceled x-delay=3600000"]);
     let compact = [("cleanup.policy", "compact")];
@@ -177,7 +169,8 @@ fn topic_without_delays_delivers_at_once_and_logs_that_once() {
     );
     topic.configure(&[("delay.enable", "false")]);
     topic.send(&[&format!("- x-timer-cancel={}", offset + 1)]);
-    assert_eq!(topic.values(4)[3], "pending");
+    assert!(topic.rejection(&[&format!("late {NEXT_HOUR}")]).contains("delay.enable=true"));
+    assert_eq!(topic.values(1), ["pending"]);
 }
 
 #[test]

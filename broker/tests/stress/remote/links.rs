@@ -1,6 +1,6 @@
 //! Links under long throttles and the loss of nodes, and the promotion of topics with timers.
 
-use testkit::links::{Pair, QUICK, contents, dump};
+use testkit::links::{Pair, QUICK, dump};
 use testkit::records::{self, Record};
 use testkit::{Cluster, LONG_TIMEOUT, eventually_within};
 
@@ -78,7 +78,7 @@ fn promotion_carries_over_timers_and_half_messages_while_the_source_keeps_delive
     let delivered = pair.new.ok("consume t --exit");
     let (halves, timers): (Vec<_>, Vec<_>) = delivered.lines().partition(|value| *value == "undecided");
     assert_eq!(timers, (1..=TIMERS).map(|number| number.to_string()).collect::<Vec<_>>());
-    assert_eq!((halves.len(), contents(&pair.new, "t-half-parked").as_str()), (1, "0:parked"));
+    assert_eq!((halves.len(), pair.new.ok("search t-half-parked -f %o:%v").as_str()), (1, "0:parked"));
 
     assert!(!pair.target.logs().contains("written to after the promotion"));
     pair.old.ok_with_input("produce t --delay 1d", "stray");

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use broker_metadata::topic_name::PARKING_SUFFIX;
 use bytes::Bytes;
 use wire::kafka::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
 use wire::kafka::metadata::MetadataResponseTopic;
@@ -38,10 +39,12 @@ pub struct Fetch<'a> {
 impl Fetch<'_> {
     /// Sends the request to `leader`. The results may contain partition-level errors.
     pub fn send(&self, cluster: &mut Cluster, leader: i32) -> Result<Vec<PartitionData>, CliError> {
-        let request = self.request();
-        let response = cluster.connection_to(leader)?.call_with_max_version(&request, VERSION_WITH_NAMES)?;
-        CliError::check(|| "fetch failed".to_owned(), response.error_code, None)?;
-        Ok(response.responses.into_iter().flat_map(|topic| topic.partitions).collect())
+        send(cluster, leader, &self.request())
+    }
+
+    /// Like [`Self::send`], but also returns parked half messages, which consumers do not get.
+    pub fn inspect(&self, cluster: &mut Cluster, leader: i32) -> Result<Vec<PartitionData>, CliError> {
+        send(cluster, leader, &FetchRequest { include_parked: is_parking_topic(self.topic), ..self.request() })
     }
 
     /// Builds the request.
@@ -66,6 +69,17 @@ impl Fetch<'_> {
             ..Default::default()
         }
     }
+}
+
+/// Returns whether a topic has the name of one in which the broker parks half messages.
+pub fn is_parking_topic(name: &str) -> bool {
+    name.ends_with(PARKING_SUFFIX)
+}
+
+fn send(cluster: &mut Cluster, leader: i32, request: &FetchRequest) -> Result<Vec<PartitionData>, CliError> {
+    let response = cluster.connection_to(leader)?.call_with_max_version(request, VERSION_WITH_NAMES)?;
+    CliError::check(|| "fetch failed".to_owned(), response.error_code, None)?;
+    Ok(response.responses.into_iter().flat_map(|topic| topic.partitions).collect())
 }
 
 /// Returns the broker ID of a partition's leader, or -1 if it has none.

@@ -75,7 +75,7 @@ impl PartitionReader {
             read_committed: self.read_committed,
         };
         let leader = fetch::leader_of(&topic, partition);
-        let data = CliError::single_result(request.send(&mut router.cluster, leader)?)?;
+        let data = CliError::single_result(request.inspect(&mut router.cluster, leader)?)?;
         CliError::check(context, data.error_code, None)?;
         let batches = fetch::batches(data).collect::<Result<VecDeque<_>, _>>()?;
         if batches.is_empty() {

@@ -51,6 +51,9 @@ pub fn run(args: &ConsumeArgs) -> Result<(), CliError> {
         return Err(CliError::Usage("--group takes only one topic; run one command per topic".to_owned()));
     }
     let filter = parse_filter(args)?;
+    for name in args.topics.iter().filter(|name| broker_client::fetch::is_parking_topic(name)) {
+        note(&format!("consumers do not get the parked half messages in {name}; see `corelane half parked`"));
+    }
     interrupt::install()?;
     if let Some(group) = &args.share_group {
         return share_member::run(args, group, format);

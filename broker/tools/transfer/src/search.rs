@@ -288,7 +288,7 @@ impl Search<'_> {
         for ((leader, read_committed), positions) in requests {
             let (wait, partition_bytes) = (Duration::ZERO, self.partition_bytes);
             let request = Fetch { topic: name, positions, wait, partition_bytes, read_committed };
-            for data in request.send(&mut self.cluster, leader)? {
+            for data in request.inspect(&mut self.cluster, leader)? {
                 has_progressed |= self.handle_partition(data, read_committed)?;
             }
         }

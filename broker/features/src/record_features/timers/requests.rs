@@ -7,16 +7,12 @@ use broker_config::topic_config::TopicConfig;
 use wire::kafka::hidden::Decision;
 use wire::kafka::record_view::HeaderView;
 use wire::kafka::reserved_headers::{
-    DELAY, DELAY_LEVEL, DELAY_LEVELS_MS, DELIVER_AT, HALF_ABANDON, HALF_COMMIT, HALF_ROLLBACK,
-    MESSAGE_ID_PREFIX, ReservedHeaders, TIMER_CANCEL,
+    HALF_ABANDON, HALF_COMMIT, HALF_ROLLBACK, HeaderError, MESSAGE_ID_PREFIX, ReservedHeaders, TIMER_CANCEL,
+    parse_delay, parse_number,
 };
 
 /// The maximum length of the group of a half message, and of the message ID in a command.
 const NAME_BYTES_MAX: usize = 1_024;
-/// The values of `x-deliver-at` that are before 1973 as milliseconds, and after 2001 as seconds.
-const SECONDS_SINCE_EPOCH: std::ops::Range<i64> = 1_000_000_000..100_000_000_000;
-/// The length up to which an error message quotes a value.
-const QUOTED_BYTES_MAX: usize = 64;
 
 /// What the headers of one record ask for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,22 +67,6 @@ pub(super) struct Rules {
     /// Whether the partition may have records to which a command can refer.
     pub(super) accepts_commands: bool,
     pub(super) is_transactional: bool,
-}
-
-/// The reason why a header is invalid.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("invalid header {name}={value}: {reason}")]
-pub(super) struct HeaderError {
-    name: String,
-    value: String,
-    reason: String,
-}
-
-impl HeaderError {
-    fn new((name, value): HeaderView<'_>, reason: impl fmt::Display) -> Self {
-        let quote = |bytes: &[u8]| bytes[..bytes.len().min(QUOTED_BYTES_MAX)].escape_ascii().to_string();
-        Self { name: quote(name), value: quote(value.unwrap_or(b"null")), reason: reason.to_string() }
-    }
 }
 
 impl Command {
@@ -152,7 +132,8 @@ pub fn check_header(name: &str, value: &[u8], config: &TopicConfig, now_ms: i64)
 
 fn parse_header((name, value): HeaderView<'_>, rules: &Rules) -> Result<Option<Request>, String> {
     let (kind, value) = (ReservedHeaders::of(name), value.unwrap_or_default());
-    if kind.intersects(ReservedHeaders::RELATIVE_DELAY.union(ReservedHeaders::DELIVER_AT)) {
+    if kind == ReservedHeaders::DELAYS {
+        // Staging has already rejected the delays of a topic that neither honors nor ignores them.
         let Some(delay_ms_max) = rules.delay_ms_max else { return Ok(None) };
         let delay_ms = parse_delay(name, value, rules.now_ms)?;
         if delay_ms > delay_ms_max {
@@ -188,7 +169,7 @@ fn parse_header((name, value): HeaderView<'_>, rules: &Rules) -> Result<Option<R
         _ => Decision::Rollback,
     };
     let id = || Target::MessageId(value.strip_prefix(MESSAGE_ID_PREFIX.as_bytes()).unwrap_or(value).into());
-    let target = number(value).map(Target::Offset).or_else(|| parse_stamped(value)).unwrap_or_else(id);
+    let target = parse_number(value).map(Target::Offset).or_else(|| parse_stamped(value)).unwrap_or_else(id);
     Ok(Some(Request::Command(Command { decision, target })))
 }
 
@@ -199,36 +180,6 @@ fn parse_stamped(value: &[u8]) -> Option<Target> {
         None => Stamp::Timestamp(stamp.parse().ok()?),
     };
     Some(Target::Stamped(offset.parse().ok()?, stamp))
-}
-
-/// Returns the delay that a header asks for in milliseconds, which is negative for a time in the past.
-fn parse_delay(name: &[u8], value: &[u8], now_ms: i64) -> Result<i64, &'static str> {
-    let number = number(value);
-    if name == DELAY.as_bytes() {
-        match number {
-            Some(delay_ms @ 0..) => Ok(delay_ms),
-            Some(_) => Err("a delay cannot be negative"),
-            None => Err("expected a number of milliseconds as decimal text"),
-        }
-    } else if name == DELAY_LEVEL.as_bytes() {
-        // As in RocketMQ, level 0 means no delay.
-        let delay_ms = number
-            .and_then(|level| [0].iter().chain(&DELAY_LEVELS_MS).nth(usize::try_from(level).ok()?).copied());
-        delay_ms.ok_or("expected a level from 1 to 18 as decimal text")
-    } else {
-        debug_assert_eq!(name, DELIVER_AT.as_bytes());
-        match number {
-            Some(time) if SECONDS_SINCE_EPOCH.contains(&time) => {
-                Err("this looks like seconds; expected milliseconds since the Unix epoch")
-            }
-            Some(time_ms @ 0..) => Ok(time_ms - now_ms),
-            _ => Err("expected milliseconds since the Unix epoch as decimal text"),
-        }
-    }
-}
-
-fn number(value: &[u8]) -> Option<i64> {
-    std::str::from_utf8(value.trim_ascii()).ok()?.parse().ok()
 }
 
 #[cfg(test)]

@@ -58,7 +58,7 @@ class Promotion(unittest.TestCase):
             time.sleep(QUIET_SECONDS)
             self.released.set()
             promotion.result()
-        self.assertEqual(self.target.cli("consume", "t-half-parked", "--exit"), "order\n")
+        self.assertEqual(self.target.cli("search", "t-half-parked", "-f", "%v;"), "order;")
         self.assertEqual(self.target.json("timers", "t")["undecided"], 0)
 
     def test_mirror_without_hidden_records_needs_the_last_delivery(self):

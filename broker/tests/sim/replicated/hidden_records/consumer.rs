@@ -202,6 +202,7 @@ impl<'a> Consumer<'a> {
                 ..Default::default()
             }],
             rack_id: self.rack.into(),
+            include_parked: self.router.topic == PARKING_TOPIC,
             ..Default::default()
         };
         let mut response = reactor::timeout(2 * SECOND, connection.call(12, &request)).await.ok()?.ok()?;

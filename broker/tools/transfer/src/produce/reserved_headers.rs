@@ -25,8 +25,8 @@ pub(super) fn from_options(args: &ProduceArgs) -> Result<Vec<(&'static str, Stri
     Ok(headers.into_iter().filter_map(|(name, value)| Some((name, value?))).collect())
 }
 
-/// Fails unless the topic has `delay.enable=true`, without which the broker would deliver a delayed record at once.
-/// If the user may not describe the topic's settings, this only warns.
+/// Fails unless the topic is known to have `delay.enable=true`. With `delay.headers.ignore=true`, or on another kind of
+/// broker, a delayed record would otherwise be delivered at once.
 pub(super) fn check_delay_enabled(cluster: &mut Cluster, args: &ProduceArgs) -> Result<(), CliError> {
     let name = &args.topic;
     let fail = |reason: String| Err(CliError::Failed(format!("no records were sent: {reason}")));
@@ -41,13 +41,13 @@ pub(super) fn check_delay_enabled(cluster: &mut Cluster, args: &ProduceArgs) -> 
         }
         Err(CliError::Rejected { code, .. }) if code == ErrorCode::TopicAuthorizationFailed.code() => {
             // The broker itself rejects a half message.
-            if args.half.is_none() {
-                note(&format!(
-                    "cannot check that topic {name} has delay.enable=true, which requires describe-configs; if it \
-                     does not, the records are not delayed"
-                ));
+            if args.half.is_some() {
+                return Ok(());
             }
-            return Ok(());
+            return fail(format!(
+                "cannot check that topic {name} has delay.enable=true, which requires describe-configs on it; get \
+                 that permission, or set the header with --header"
+            ));
         }
         settings => settings?,
     };

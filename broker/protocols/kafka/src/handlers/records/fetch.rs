@@ -58,6 +58,7 @@ pub async fn handle(
         reach: context.reach(),
         isolation: Isolation::from_wire(body.isolation_level),
         includes_hidden: body.include_hidden && may_read_hidden(context, request),
+        includes_parked: body.include_parked || body.include_hidden,
         rack: Rack::lookup(context, &body.rack_id),
         bytes_min: body.min_bytes.max(0) as usize,
         bytes_max: body.max_bytes.max(0) as usize,
