@@ -122,6 +122,11 @@ impl Client {
         self.expires_at.get()
     }
 
+    /// Returns whether the client's token has expired. A blocked connection outlives that, but gets no deliveries.
+    pub(crate) fn has_expired(&self) -> bool {
+        self.expires_at.get().is_some_and(|expires_at| reactor::now() >= expires_at)
+    }
+
     /// Replaces the client's token, whose scopes apply from the next operation or delivery on. A password does not
     /// expire, so for a client without a token this does nothing, as in RabbitMQ.
     ///

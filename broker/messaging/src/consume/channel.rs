@@ -24,7 +24,7 @@ use super::settlement_log::Round;
 use super::{ConsumeOptions, ConsumerId, Delivery, DeliverySink, Receipt};
 use crate::Messaging;
 use crate::auth::Client;
-use crate::limits::{CREDIT_BYTES_MAX, PROGRESS_REPORTS_PER_PERIOD};
+use crate::limits::{CREDIT_BYTES_MAX, PROGRESS_REPORTS_PER_PERIOD, TOKEN_REFRESH_POLL_INTERVAL};
 use crate::store::{Settlement, StoredMessage};
 use crate::topology::QueuePart;
 
@@ -42,6 +42,8 @@ pub(super) struct Channel {
     /// The settlements since the last flush. The sink adds to them while `state` is borrowed.
     settlements: RefCell<Runs>,
     is_flush_scheduled: Cell<bool>,
+    /// Whether a task waits to resume the deliveries, which have paused because the client's token has expired.
+    awaits_token: Cell<bool>,
     /// Once the client is lost, the subscriptions that have counted that as a failed delivery.
     blamed: RefCell<Option<BTreeSet<SubscriptionId>>>,
     /// The bytes that were delivered since the sink ran out of capacity.
@@ -152,6 +154,7 @@ impl Channel {
             credit_used: Notify::new(),
             settlements: RefCell::default(),
             is_flush_scheduled: Cell::new(false),
+            awaits_token: Cell::new(false),
             blamed: RefCell::default(),
             overshoot: RefCell::new(messaging.pool(Budget::MessagingOvershoot).empty_charge(&client.owner)),
         }
@@ -262,9 +265,12 @@ impl Channel {
         }
     }
 
-    pub(super) fn flush_as_scheduled(&self) {
+    pub(super) fn flush_as_scheduled(self: &Rc<Self>) {
         self.is_flush_scheduled.set(false);
         self.flush();
+        if self.client.has_expired() {
+            return self.flush_after_refresh();
+        }
         let state = &mut *self.state.borrow_mut();
         if state.prefetch.has_waiting() && self.sink.has_capacity() {
             while let Some((id, credit)) = state.prefetch.next_credit() {
@@ -411,9 +417,30 @@ impl Channel {
         self.overshoot.borrow_mut().resize(0);
     }
 
+    /// Schedules a flush, which grants the credit that is due, once the client has replaced its expired token.
+    fn flush_after_refresh(self: &Rc<Self>) {
+        if self.awaits_token.replace(true) {
+            return;
+        }
+        let channel = Rc::downgrade(self);
+        let resume = async move {
+            while channel.upgrade().is_some_and(|channel| channel.client.has_expired()) {
+                reactor::sleep(TOKEN_REFRESH_POLL_INTERVAL).await;
+            }
+            if let Some(channel) = channel.upgrade() {
+                channel.awaits_token.set(false);
+                channel.schedule_flush();
+            }
+        };
+        reactor::spawn(reactor::Priority::Latency, "amqp-token", resume).detach();
+    }
+
     /// Returns whether a message may go to the sink. Messages that were on their way when the sink filled up are
     /// admitted within limits, because a client that reads as fast as it can would otherwise cause many returns.
     fn sink_admits(&self, bytes: usize) -> bool {
+        if self.client.has_expired() {
+            return false;
+        }
         if self.sink.has_capacity() {
             return true;
         }

@@ -115,6 +115,10 @@ impl OpenConnection for Session {
         &self.client
     }
 
+    fn is_blocked(&self) -> bool {
+        self.info.is_blocked.get()
+    }
+
     fn force_close(&self, reason: ForcedClose) {
         self.fail(Exception::from(reason));
     }

@@ -249,6 +249,10 @@ impl OpenConnection for Peer {
         &self.client
     }
 
+    fn is_blocked(&self) -> bool {
+        self.info.is_blocked.get()
+    }
+
     fn force_close(&self, reason: ForcedClose) {
         self.fail(Exception::from(reason).into());
     }

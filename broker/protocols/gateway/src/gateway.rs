@@ -24,6 +24,11 @@ pub trait OpenConnection {
     /// Returns the user and virtual host of the connection.
     fn client(&self) -> &Client;
 
+    /// Returns whether the broker has stopped reading from the connection, because its next message has to wait for space.
+    fn is_blocked(&self) -> bool {
+        false
+    }
+
     /// Starts to close the connection. This may be called again while it is closing.
     fn force_close(&self, reason: ForcedClose);
 }
@@ -113,6 +118,9 @@ impl Gateway {
     }
 
     /// Replaces the task that closes a connection when its token expires. None remains for a connection that is gone.
+    ///
+    /// A refresh can wait behind the messages of a blocked connection, and closing it would lose those. The token's last
+    /// [`limits::TOKEN_GRACE_MAX`] therefore passes only while the connection is read. Its consumers pause at the expiry.
     fn watch_expiry(&self, id: u64) {
         if let Some(previous) = self.expiries.borrow_mut().remove(&id) {
             previous.cancel();
@@ -120,7 +128,15 @@ impl Gateway {
         let Some(connection) = self.connections.borrow().get(&id).cloned() else { return };
         let Some(deadline) = connection.upgrade().and_then(|it| it.client().expires_at()) else { return };
         let task = reactor::spawn(Priority::Latency, "gateway-token", async move {
-            reactor::sleep_until(deadline).await;
+            reactor::sleep(deadline.since(reactor::now()).saturating_sub(limits::TOKEN_GRACE_MAX)).await;
+            let mut remaining = deadline.since(reactor::now());
+            while !remaining.is_zero() {
+                let started = reactor::now();
+                reactor::sleep(remaining.min(limits::TOKEN_POLL_INTERVAL)).await;
+                if connection.upgrade().is_none_or(|it| !it.is_blocked()) {
+                    remaining = remaining.saturating_sub(started.elapsed());
+                }
+            }
             if let Some(connection) = connection.upgrade() {
                 connection.force_close(ForcedClose::TokenExpired);
             }

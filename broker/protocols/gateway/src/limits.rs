@@ -53,6 +53,10 @@ pub const STEPS_PER_YIELD: u32 = 64;
 pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How often a blocked connection checks whether it may publish again.
 pub const BLOCKED_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The longest that a connection is read after its token has expired while it was blocked.
+pub(crate) const TOKEN_GRACE_MAX: Duration = Duration::from_secs(10);
+/// How often a connection whose token is about to expire is checked for being blocked.
+pub(crate) const TOKEN_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The shortest time between two checks of all connections of a shard.
 pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
 

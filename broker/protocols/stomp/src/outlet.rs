@@ -292,6 +292,10 @@ impl OpenConnection for Outlet {
         &self.client
     }
 
+    fn is_blocked(&self) -> bool {
+        self.info.is_blocked.get()
+    }
+
     fn force_close(&self, reason: ForcedClose) {
         self.fail(Exception::from(reason).into());
     }

@@ -2,15 +2,16 @@
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::json;
 use tempfile::NamedTempFile;
-use testkit::eventually;
-use wire::amqp::method::{BasicConsume, ConnectionUpdateSecret, ExchangeDeclare, QueueBind};
+
+use testkit::{Cli, eventually};
+use wire::amqp::method::{BasicConsume, BasicGet, BasicPublish, Method, ConnectionUpdateSecret, ExchangeDeclare, QueueBind};
 use wire::amqp::properties::Properties;
 use wire::amqp::{Table, Value};
 
@@ -233,6 +234,36 @@ fn expired_token_closes_the_connection_unless_it_is_refreshed() {
     assert_eq!(expiring.receive().err(), Some(320));
     refreshed.publish("", "none", b"").unwrap();
     assert_eq!(refresh(&mut refreshed, token("bob", EVERYTHING, 600)), Err(530));
+}
+
+#[test]
+fn blocked_publisher_outlives_its_token_without_deliveries_until_its_refresh_is_read() {
+    let (node, _keys) = start(&[]);
+    let cli = Cli::new(node.broker.bootstrap());
+    let log_in = |seconds| node.log_in_to("acme", "", &token("ann", EVERYTHING, seconds)).unwrap();
+    cli.ok("namespace create acme --storage 1KB");
+    let mut holder = log_in(600);
+    holder.declare("jobs", Table::default()).unwrap();
+    holder.publish("", "jobs", &[7; 5_000]).unwrap();
+    holder.call(BasicGet { queue: "jobs".into(), ..Default::default() }).unwrap();
+    eventually("the namespace is full", || cli.ok("namespace describe acme").contains("full"));
+
+    let mut blocked = log_in(5);
+    blocked.call(BasicConsume { queue: "jobs".into(), no_ack: true, ..Default::default() }).unwrap();
+    let publish = BasicPublish { routing_key: "jobs".into(), ..Default::default() };
+    blocked.session.publish(publish, &[0, 0], b"waited");
+    let new_secret = token("ann", EVERYTHING, 600).into();
+    blocked.session.send(&ConnectionUpdateSecret { new_secret, reason: "test".into() }.into());
+    blocked.stream.write_all(&blocked.session.take_output()).unwrap();
+    std::thread::sleep(Duration::from_secs(6));
+    drop(holder);
+    let mut other = log_in(600);
+    eventually("the requeued message is left for another client", || other.get("jobs").is_some());
+
+    cli.ok("namespace alter acme --storage 1GB");
+    let mut incoming = std::iter::repeat_with(|| blocked.receive().unwrap());
+    let delivery = incoming.find(|incoming| matches!(incoming.method, Method::BasicDeliver(_)));
+    assert_eq!(delivery.unwrap().body, b"waited");
 }
 
 #[test]
