@@ -378,8 +378,6 @@ const RATE_LIMIT_EXEMPT_MESSAGES: [&str; 30] = [
     "cannot load the state of queues",
     "the log has lost records that a queue had read",
     "the state of a queue was lost; it restarts at the log start offset",
-    // Logged once per topic and shard.
-    "a record has a delay header but is delivered at once, because delay.enable is false",
     // Logged once per outage, claim or leader epoch of tiered storage.
     "this node cannot write to the bucket",
     "this node can write to the bucket again",
