@@ -350,7 +350,7 @@ fn warn_and_error_logs_have_fields_and_are_documented() {
 }
 
 /// Data plane log messages that need no rate limiter, grouped by what bounds their rate.
-const RATE_LIMIT_EXEMPT_MESSAGES: [&str; 30] = [
+const RATE_LIMIT_EXEMPT_MESSAGES: [&str; 29] = [
     // The rate limiter's own summary, at most once per second.
     "suppressed client-triggered log messages",
     // Logged once, or with their own backoff.
