@@ -342,11 +342,11 @@ groups:
           description: 'The audit log names the users and topics. See "Rejected messages" in docs/reference/mqtt.md.'
 
       - alert: CorelaneSubscriptionsNearlyFull
-        expr: sum by (job) (corelane_mqtt_nearly_full_sessions) > 0 or sum by (job) (corelane_amqp_nearly_full_subscriptions) > 0
+        expr: sum by (job) (corelane_mqtt_nearly_full_sessions) > 0 or sum by (job) (corelane_amqp_nearly_full_subscriptions) > 0 or sum by (job) (corelane_nearly_full_groups) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: '{{ $value }} MQTT sessions or durable subscriptions in {{ $labels.job }} have used 80% of the limit of their backlog'
+          summary: '{{ $value }} MQTT sessions, durable subscriptions or groups in {{ $labels.job }} have used 80% of the limit of their backlog'
           description: 'The log names them. Connect their clients, delete them, or add disk space. See "Backlogs of subscribers" in docs/reference/discards.md.'
 
       - alert: CorelaneQueueMemoryHigh

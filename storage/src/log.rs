@@ -473,12 +473,18 @@ impl Log {
     }
 
     /// Deletes the oldest segments according to `retention.ms` and `retention.bytes`.
+    pub fn apply_retention(&self, now: Timestamp) -> LocalBoxFuture<'_, Result<RetentionOutcome, StorageError>> {
+        self.apply_retention_with(now, Offset::MAX)
+    }
+
+    /// Like [`Self::apply_retention`], but only `retention.bytes` deletes records from `expiry_limit` on.
     #[inline(never)]
-    pub fn apply_retention(
+    pub fn apply_retention_with(
         &self,
         now: Timestamp,
+        expiry_limit: Offset,
     ) -> LocalBoxFuture<'_, Result<RetentionOutcome, StorageError>> {
-        Box::pin(async move { crate::retention::apply(self, now).await })
+        Box::pin(async move { crate::retention::apply(self, now, expiry_limit).await })
     }
 
     /// Removes the state of idle producers, except those with an open transaction.

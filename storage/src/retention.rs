@@ -48,8 +48,8 @@ pub struct RetentionOutcome {
     pub limit: Option<RetentionLimit>,
 }
 
-/// See [`Log::apply_retention`].
-pub(crate) async fn apply(log: &Log, now: Timestamp) -> Result<RetentionOutcome, StorageError> {
+/// See [`Log::apply_retention_with`].
+pub(crate) async fn apply(log: &Log, now: Timestamp, expiry_limit: Offset) -> Result<RetentionOutcome, StorageError> {
     let config = log.config();
     if config.retention_ms.is_some() && config.retention == Retention::Delete {
         load_segment_mtimes(log).await;
@@ -57,13 +57,13 @@ pub(crate) async fn apply(log: &Log, now: Timestamp) -> Result<RetentionOutcome,
     let (is_due, count_before, active_before) = {
         let core = log.cell.core.borrow();
         log.check_alive(core.health)?;
-        (retention_start(&core, now).is_some(), core.segments.len(), core.active().id)
+        (retention_start(&core, now, expiry_limit).is_some(), core.segments.len(), core.active().id)
     };
     let (mut applied_limit, mut bytes) = (None, 0);
     if is_due {
         let decide = |core: &LogCore| {
             let (start, limit) =
-                retention_start(core, now).filter(|_| log.store.cleaner.has_config_lease())?;
+                retention_start(core, now, expiry_limit).filter(|_| log.store.cleaner.has_config_lease())?;
             applied_limit = Some(limit);
             Some(start)
         };
@@ -135,23 +135,24 @@ pub(crate) async fn load_segment_mtimes(log: &Log) {
 
 /// Returns the log start offset that retention requires and the limit responsible, or `None` if there is
 /// nothing to delete.
-fn retention_start(core: &LogCore, now: Timestamp) -> Option<(Offset, RetentionLimit)> {
-    retention_start_below(core, now, core.retention_limit())
+fn retention_start(core: &LogCore, now: Timestamp, expiry_limit: Offset) -> Option<(Offset, RetentionLimit)> {
+    retention_start_below(core, now, core.retention_limit(), expiry_limit)
         .filter(|_| core.config.retention == Retention::Delete)
 }
 
 /// See [`Log::pinned_bytes`].
 pub(crate) fn pinned_bytes(core: &LogCore, now: Timestamp) -> u64 {
-    let Some((wanted, _)) = retention_start_below(core, now, Offset::MAX) else { return 0 };
+    let Some((wanted, _)) = retention_start_below(core, now, Offset::MAX, Offset::MAX) else { return 0 };
     let pinned = core.segments.iter().skip_while(|segment| segment.next_offset <= core.retention_limit());
     pinned.take_while(|segment| segment.next_offset <= wanted).map(|segment| segment.bytes).sum()
 }
 
-/// Like [`retention_start`], but deletes no record from `limit` on.
+/// Like [`retention_start`], but deletes no record from `limit` on, and none for its age from `expiry_limit` on.
 pub(crate) fn retention_start_below(
     core: &LogCore,
     now: Timestamp,
     limit: Offset,
+    expiry_limit: Offset,
 ) -> Option<(Offset, RetentionLimit)> {
     let limit = limit.min(core.committed());
     if core.config.retention == Retention::Keep {
@@ -163,7 +164,8 @@ pub(crate) fn retention_start_below(
     for (index, segment) in core.segments.iter().enumerate() {
         let is_active = index + 1 == core.segments.len();
         let is_older = |(retention_ms, newest)| now.saturating_ms_since(newest) > retention_ms;
-        let is_expired = core.config.retention_ms.zip(segment.retention_timestamp()).is_some_and(is_older);
+        let is_expired = segment.next_offset <= expiry_limit
+            && core.config.retention_ms.zip(segment.retention_timestamp()).is_some_and(is_older);
         // Size retention deletes a segment only if all of it is in excess, and never deletes the active
         // segment.
         let is_excess = !is_active && excess > 0 && excess >= segment.bytes;
@@ -255,7 +257,7 @@ mod tests {
             fill_ring(&log).await;
             let handle = log.clone();
             let retention = spawn(Priority::Latency, "retention", async move {
-                apply(&handle, Timestamp(1_000_000)).await.unwrap()
+                apply(&handle, Timestamp(1_000_000), Offset::MAX).await.unwrap()
             });
             for _ in 0..3 {
                 yield_now().await;

@@ -8,7 +8,12 @@ impl Log {
     /// Returns the start offset that the log's retention limits call for if all records from `limit` on are kept, or
     /// `None` if no segment can be deleted.
     pub fn retention_start(&self, now: Timestamp, limit: Offset) -> Option<Offset> {
-        retention_start_below(&self.cell.core.borrow(), now, limit).map(|(start, _)| start)
+        self.retention_start_with(now, limit, Offset::MAX)
+    }
+
+    /// Like [`Self::retention_start`], but only the size limit applies to records from `expiry_limit` on.
+    pub fn retention_start_with(&self, now: Timestamp, limit: Offset, expiry_limit: Offset) -> Option<Offset> {
+        retention_start_below(&self.cell.core.borrow(), now, limit, expiry_limit).map(|(start, _)| start)
     }
 
     /// Determines the age of segments without timestamps, which [`Self::retention_start`] otherwise retains.

@@ -7,7 +7,7 @@ pub mod rocketmq;
 
 use crate::definition::{Check, Definition, InvalidValue, Kind, Scope, elements};
 use crate::share_config::{
-    BACKOFF, DEAD_LETTER_TOPIC, FILTER, OFFSET_RESET, parse_backoff, parse_offset_reset,
+    BACKLOG_LIMIT, BACKOFF, DEAD_LETTER_TOPIC, FILTER, OFFSET_RESET, parse_backoff, parse_offset_reset,
 };
 
 /// The definitions of all group settings.
@@ -47,6 +47,9 @@ pub static GROUP_CONFIG: &[Definition] = &[
     group_setting(OFFSET_RESET, Kind::String, "latest", Check::Any,
         "Where a share group starts reading a topic: earliest, latest, or a duration such as \
          by_duration:PT1H. If it is not set, a topic with retention.consumed is read from its start."),
+    group_setting(BACKLOG_LIMIT, Kind::Boolean, "true", Check::Any,
+        "Whether a share group loses its oldest records once those that only it keeps from being deleted are as \
+         large as the free space. With false, which corelane queue create sets, producers wait for space instead."),
     group_setting(BACKOFF, Kind::String, "", Check::Any,
         "The delays in milliseconds before the second, third and later deliveries of a record; the \
          last one repeats. The value rocketmq stands for RocketMQ's 16 retries, from 10 seconds to \

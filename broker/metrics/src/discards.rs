@@ -73,7 +73,7 @@ reasons! {
     SlowSubscriber "slow_subscriber" "A subscriber was disconnected because it was too far behind.",
     Truncated "truncated" "A new leader lacked committed records.",
     Corrupt "corrupt" "The messages could not be read from the disk.",
-    BacklogLimit "backlog_limit" "An MQTT session or a durable subscription was at the limit of its backlog.",
+    BacklogLimit "backlog_limit" "An MQTT session, a durable subscription or a consumer group was at the limit of its backlog.",
     NotStored "not_stored" "A target did not store messages whose publisher could not be notified.",
     Denied "denied" "Topic permissions denied publishes, which MQTT 3 cannot reject.",
 }

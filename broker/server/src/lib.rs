@@ -13,6 +13,7 @@
 
 pub mod append;
 pub mod auth;
+pub mod backlog;
 pub mod barrier;
 pub mod client_keys;
 pub mod context;

@@ -438,3 +438,18 @@ fn acls_are_copied_in_one_direction_and_only_for_mirrors() {
     pair.catch_up();
     assert_eq!(copied(), [false, false, true, false]);
 }
+
+#[test]
+fn mirror_overrides_retention_only_while_a_user_has_set_it() {
+    let pair = Pair::start(&[], &[]);
+    pair.old.ok("topic create t -c retention.ms=604800000");
+    pair.link("");
+    let overrides = || pair.new.attempt("config get --topic t").unwrap_or_default();
+    let has_retention = |text: &str| text.lines().any(|line| line.starts_with("retention.ms"));
+    eventually_within(LONG_TIMEOUT, "the setting is copied", || has_retention(&overrides()));
+    pair.old.ok("topic alter t --unset retention.ms");
+    eventually_within(LONG_TIMEOUT, "the setting is removed", || {
+        let text = overrides();
+        text.contains("retention.bytes") && !has_retention(&text)
+    });
+}

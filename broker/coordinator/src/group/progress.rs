@@ -92,6 +92,16 @@ impl<T> GroupCoordinator<T> {
         Some(Membership { is_rocketmq, ..membership })
     }
 
+    /// Returns the durable offset of each group that has one in a partition.
+    pub fn offsets_in<'a>(
+        &'a self,
+        topic: &'a Str,
+        index: i32,
+    ) -> impl Iterator<Item = (&'a Str, &'a OffsetCommitValue)> {
+        let groups = self.offsets.groups_of(topic);
+        groups.filter_map(move |group| Some((group, self.visible_offsets(group)?.get(topic, index)?)))
+    }
+
     /// Returns up to `count` durable offsets of a group whose partitions follow `last`.
     pub fn committed_after(&self, id: &Str, last: Option<&(Str, i32)>, count: usize) -> Vec<CommittedOffset> {
         let is_subscribed = |topic: &str| match self.consumer_groups.get(id) {

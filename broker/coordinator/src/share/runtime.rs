@@ -38,6 +38,13 @@ impl ShareRuntime {
         self.respond(key, request).await.unwrap_or_else(|code| StateResponse::Unavailable(code.into()))
     }
 
+    /// Returns whether a partition has queues. A deposed coordinator fails instead of denying it.
+    pub async fn has_queues(&self, key: PartitionId) -> Result<bool, ErrorCode> {
+        self.log.check_serving()?;
+        self.log.confirm_leadership().await?;
+        Ok(self.state.borrow().has_queues(key))
+    }
+
     /// Returns the partitions that have queues.
     pub async fn partitions_with_queues(&self) -> Vec<PartitionId> {
         let (mut found, mut after) = (Vec::new(), None);
@@ -134,7 +141,7 @@ impl ShareRuntime {
     /// Rejects a new entry at the memory limit. Existing entries always accept writes, so that consumers can
     /// finish their records. The memory limits of their owners bound them.
     fn check_memory(&self, key: PartitionId) -> Result<(), ErrorCode> {
-        let (used, limit) = (self.shared.used_bytes.get(), self.shared.bytes_max);
+        let reactor::resource::Fill { used, limit } = self.shared.used_bytes.fill();
         if used < limit || self.state.borrow().contains(key) {
             return Ok(());
         }

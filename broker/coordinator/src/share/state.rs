@@ -78,6 +78,10 @@ impl ShareState {
         self.entries.contains_key(&key)
     }
 
+    pub(super) fn has_queues(&self, key: PartitionId) -> bool {
+        self.entries.get(&key).is_some_and(|entry| entry.has_queues)
+    }
+
     /// Decides whether `owner`, whose token is new, takes over an entry.
     pub(super) fn open(&self, key: PartitionId, owner: Owner) -> Decision {
         let entry = self.entries.get(&key);

@@ -18,9 +18,12 @@ use reactor::injected_bugs::{InjectedBug, is_injected};
 use storage::NeededOffsets;
 use storage::types::LeaderEpoch;
 
+use super::backlogs::Cause;
+use super::consumer_offsets;
 use super::handle::Queue;
 use super::journal::now_ms;
 use super::owner::{Owner, spawn};
+use crate::Features;
 
 /// The shortest time between two rounds.
 const INTERVAL_MS: i64 = 5_000;
@@ -46,14 +49,14 @@ impl Reclaim {
 
 impl Owner {
     /// Starts a round if an unfinished record may keep finished ones on disk.
-    pub(super) fn reclaim_space(self: &Rc<Self>, context: &Rc<Context>) {
-        let queue = self.pinning_queue(context);
+    pub(super) fn reclaim_space(self: &Rc<Self>, features: &Rc<Features>) {
+        let queue = self.pinning_queue(&features.context);
         self.reclaim.is_postponed.set(queue.is_some() && now_ms() < self.reclaim.next_ms.get());
         if let Some(queue) = queue.filter(|_| !self.reclaim.is_postponed()) {
             self.reclaim.next_ms.set(i64::MAX);
-            let (owner, context) = (Rc::clone(self), Rc::clone(context));
+            let (owner, features) = (Rc::clone(self), Rc::clone(features));
             spawn("queue-reclaim", async move {
-                owner.send_unfinished(&context, &queue).await;
+                owner.send_unfinished(&features, &queue).await;
                 owner.reclaim.next_ms.set(now_ms() + INTERVAL_MS);
             });
         }
@@ -77,13 +80,21 @@ impl Owner {
         is_only_queue.then_some(queue)
     }
 
-    async fn send_unfinished(&self, context: &Rc<Context>, queue: &Queue) {
+    async fn send_unfinished(&self, features: &Rc<Features>, queue: &Queue) {
         let (mut ranges, end) = queue.machine.borrow().unfinished_ranges(RANGES_MAX);
         let has_finished = ranges.len() > 1 || ranges.first().is_some_and(|only| only.end < end);
         // The next owner may still deliver a record until the write that finishes it is committed.
         if !has_finished || self.journal.commit_changes().wait().await.is_err() || !self.is_current() {
             return;
         }
+        // A follower learns the state of producers from their batches.
+        let (context, end) = (&features.context, end.min(self.partition.lowest_in_sync_end()));
+        let groups = consumer_offsets::below(features, self.partition.id, end).await;
+        if !self.is_current() || self.pinning_queue(context).is_none() {
+            return;
+        }
+        let end = self.released_end(features, Cause::Reclaimed, Vec::new(), groups.as_deref(), end);
+        self.count_missed(context, groups.as_deref(), end);
         if is_injected(InjectedBug::ReclaimsUnfinishedRecord) {
             ranges.remove(0);
         }
@@ -91,8 +102,7 @@ impl Owner {
             partition: self.partition.id.into(),
             leader_epoch: self.partition.leadership().epoch.0,
             ranges,
-            // A follower learns the state of producers from their batches.
-            end: end.min(self.partition.lowest_in_sync_end()),
+            end,
         };
         let (image, id) = (context.shard.image(), self.partition.id);
         let Some(partition) = image.topic_by_id(&id.topic).and_then(|topic| topic.partition(id.index)) else {

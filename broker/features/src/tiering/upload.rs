@@ -22,6 +22,7 @@ use super::leader::Leader;
 use super::{Result, TieringError, bucket, claims, may_write};
 use crate::Features;
 use crate::limits::{TIERING_READ_BYTES, TIERING_STEPS_MAX};
+use crate::queue::retention;
 use crate::record_features::dedup;
 
 /// The memory for the objects that a shard is uploading.
@@ -109,8 +110,10 @@ impl Leader<'_> {
         log.load_segment_ages().await;
         if config.remote_copy_disable && pointer.manifest.is_empty() {
             // Without uploads, the local limits equal the total ones.
-            let expired =
-                self.retention_time().and_then(|now| log.retention_start(now, log.retention_limit()));
+            let expiry_limit = if self.local_expired_end() > Offset::ZERO { self.expiry_limit().await } else { Offset::ZERO };
+            let expired = self
+                .retention_time()
+                .and_then(|now| log.retention_start_with(now, log.retention_limit(), expiry_limit));
             if let Some(start) = expired.filter(|_| self.partition.config().remote_copy_disable) {
                 self.propose(PointerChange::RaiseStart(start.0)).await?;
                 self.count_expired(start.0 - pointer.start);
@@ -132,6 +135,19 @@ impl Leader<'_> {
         let log = &self.partition.log;
         let is_allowed = self.context.config.store.retention && log.expiry_time().is_some() && !log.is_held();
         is_allowed.then(|| log.age_clock().now_for_records())
+    }
+
+    /// Returns the end of the local records that are beyond the retention and will not be uploaded.
+    fn local_expired_end(&self) -> Offset {
+        let (log, now) = (&self.partition.log, self.retention_time());
+        now.filter(|_| self.partition.config().remote_copy_disable)
+            .and_then(|now| log.retention_start(now, log.retention_limit()))
+            .unwrap_or(Offset::ZERO)
+    }
+
+    /// Returns the offset from which queues keep records from expiring.
+    async fn expiry_limit(&self) -> Offset {
+        retention::expiry_limit(self.features, self.partition, self.local_expired_end()).await
     }
 
     /// Returns the first offset from which a replica rebuilds its pending timers and its deduplication window.
@@ -244,20 +260,24 @@ impl Leader<'_> {
         let (log, bucket) = (&self.partition.log, bucket(self.context)?);
         let limits = self.partition.config().total_retention();
         let end = object.as_ref().map_or(before.end, |(entry, _)| entry.end);
-        let expiry = Expiry {
+        let mut expiry = Expiry {
             limits,
             now: self.retention_time(),
             log_start: before.start,
             pinned_from: log.retention_limit().0,
+            expiry_limit: i64::MAX,
             local_bytes: log.bytes_from(Offset(end)),
         };
-        let is_retained = |(sequence, oldest): &(u64, ObjectEntry)| {
-            *sequence == before.sequence && !expiry.covers(oldest, before.bytes)
+        let retains_all = |expiry: &Expiry| {
+            self.replica.oldest_object.borrow().as_ref().is_some_and(|(sequence, oldest)| {
+                *sequence == before.sequence && !expiry.covers(oldest, before.bytes)
+            })
         };
-        if object.is_none()
-            && (before.manifest.is_empty()
-                || self.replica.oldest_object.borrow().as_ref().is_some_and(is_retained))
-        {
+        if object.is_none() && before.manifest.is_empty() {
+            return Ok(());
+        }
+        expiry.expiry_limit = if retains_all(&expiry) { 0 } else { self.expiry_limit().await.0 };
+        if object.is_none() && retains_all(&expiry) {
             return Ok(());
         }
         let mut pointer = RemotePointer { end, ..before.clone() };
@@ -298,6 +318,8 @@ struct Expiry {
     log_start: i64,
     /// The offset of the oldest hidden record that may still be delivered.
     pinned_from: i64,
+    /// The offset from which only the size limit applies.
+    expiry_limit: i64,
     /// The size of the records that are not uploaded yet.
     local_bytes: u64,
 }
@@ -306,8 +328,8 @@ impl Expiry {
     /// Returns whether `oldest` can be dropped from objects that take `remote_bytes` together.
     fn covers(&self, oldest: &ObjectEntry, remote_bytes: u64) -> bool {
         let (Some(now), (age_ms_max, bytes_max)) = (self.now, self.limits) else { return false };
-        let is_old =
-            age_ms_max.is_some_and(|max| now.saturating_ms_since(Timestamp(oldest.max_timestamp)) > max);
+        let is_old = oldest.end <= self.expiry_limit
+            && age_ms_max.is_some_and(|max| now.saturating_ms_since(Timestamp(oldest.max_timestamp)) > max);
         let is_excess =
             bytes_max.is_some_and(|max| remote_bytes.saturating_sub(oldest.bytes) + self.local_bytes >= max);
         oldest.end <= self.log_start || (oldest.end <= self.pinned_from && (is_old || is_excess))

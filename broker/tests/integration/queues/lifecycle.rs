@@ -16,7 +16,7 @@ use wire::kafka::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOf
 
 use super::{attempt, shared_broker, start_cluster};
 
-fn log_start_offset(group: &ShareGroup) -> i64 {
+pub(super) fn log_start_offset(group: &ShareGroup) -> i64 {
     let partitions = vec![ListOffsetsPartition { timestamp: -2, ..Default::default() }];
     let topics = vec![ListOffsetsTopic { name: group.topic.as_str().into(), partitions }];
     let request = ListOffsetsRequest { replica_id: -1, topics, ..Default::default() };

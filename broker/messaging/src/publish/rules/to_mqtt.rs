@@ -17,6 +17,7 @@ use broker_metadata::messaging::queue::QueueDefinition;
 use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
 use broker_metrics::discards::{Reason, Resource};
 use broker_server::rpc::Message as _;
+use broker_shard::PartitionId;
 use futures_util::future::join;
 use reactor::resource::ClientKey;
 use reactor::sync::Notify;
@@ -323,6 +324,17 @@ impl Worker {
         let topic = self.queue.topic().and_then(|id| topology.image.topic_by_id(&id));
         topic.is_some_and(|topic| !topic.config.retention_consumed)
             && blocked_reason_in(&self.messaging, &self.queue.vhost).is_some()
+            && !self.has_expired_records()
+    }
+
+    /// Returns whether retention would delete records that the rule has not finished.
+    fn has_expired_records(&self) -> bool {
+        let id = self.queue.topic().map(|topic| PartitionId { topic, index: self.part.partition });
+        id.and_then(|id| self.messaging.context.shard.partition(id)).is_some_and(|partition| {
+            let log = &partition.log;
+            let expired_end = log.retention_start(log.age_clock().now_for_records(), log.retention_limit());
+            expired_end.is_some_and(|end| end.0 > self.store.unfinished().start)
+        })
     }
 
     fn is_paused(&self) -> bool {

@@ -55,9 +55,6 @@ impl Checker<'_> {
         for letter in &self.group.dead_letters {
             self.check_dead_letter(letter, all.get(&letter.record).map_or(&[], Vec::as_slice))?;
         }
-        for &(partition, offset) in &self.group.omitted_records {
-            self.check_omitted(partition, offset)?;
-        }
         self.check_nothing_lost(self.group.generations.last().unwrap())
     }
 
@@ -183,36 +180,6 @@ impl Checker<'_> {
             return Ok(());
         };
         Err(format!("a dead letter {reason}: {letter:?} after {deliveries:?}"))
-    }
-
-    /// Checks that a dead letter lacks its record only because `retention.consumed` was allowed to delete the record
-    /// before the group was reset or recreated. Such a deletion can take effect after the new queue has read it.
-    fn check_omitted(&self, partition: i32, offset: i64) -> Verdict {
-        let is_same = |record: &RecordId| (record.partition, record.offset) == (partition, offset);
-        let (_, earlier) = self.group.generations.split_last().unwrap();
-        let was_finished = |generation: &Generation| {
-            let deliveries = generation.deliveries.iter().filter(|each| is_same(&each.record));
-            offset < generation.start(partition).offset_min
-                || deliveries
-                    .flat_map(|each| &each.acknowledgements)
-                    .any(|each| each.outcome == Outcome::Accept)
-                || self.group.dead_letters.iter().any(|letter| is_same(&letter.record))
-        };
-        // While the group has no queue, the other group alone decides which records are kept.
-        let stored = self.history.stored.iter().find(|record| is_same(record));
-        let created = stored.map(|record| self.history.messages[record.number].created);
-        let precedes_queue = |generation: &Generation| {
-            let first = generation.current_deliveries().find(|each| each.record.partition == partition);
-            generation.follows_deletion && first.is_none_or(|first| created <= Some(first.call.received))
-        };
-        let was_released = earlier.iter().any(was_finished)
-            || (self.plan.groups.len() > 1 && self.group.generations.iter().any(precedes_queue));
-        if self.plan.deletes_consumed && was_released {
-            return Ok(());
-        }
-        Err(format!(
-            "a dead letter is incomplete: offset {offset} of partition {partition} was deleted too early"
-        ))
     }
 
     /// Returns whether a delivery was certainly ended by an acknowledgement with `outcome`.

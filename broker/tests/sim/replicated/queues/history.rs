@@ -53,8 +53,6 @@ pub(super) struct GroupHistory {
     /// The resets that were retried. Each may have succeeded on some partitions, whose records then start again.
     pub(super) failed_resets: usize,
     pub(super) dead_letters: Vec<DeadLetter>,
-    /// The partition and offset of each dead letter that says that its record was deleted before it could be copied.
-    pub(super) omitted_records: Vec<(i32, i64)>,
     /// The number of member IDs that have been used.
     pub(super) members: u32,
     /// Whether the consumers must leave the group and wait.
@@ -68,8 +66,6 @@ pub(super) struct Generation {
     /// Where the generation starts in each partition. The first generation has no entries.
     pub(super) starts: BTreeMap<i32, Start>,
     pub(super) deliveries: Vec<Delivery>,
-    /// Whether the group had no queues before this generation.
-    pub(super) follows_deletion: bool,
 }
 
 /// Where a generation starts in one partition.

@@ -96,11 +96,6 @@ pub(super) async fn read_results(workload: &Workload) {
         for record in read_log(workload, DEAD_LETTER_TOPIC, partition).await {
             let incomplete = || -> ! { workload.fail(&format!("a dead letter is incomplete: {record:?}")) };
             let (group, position) = parse_source(workload, &record).unwrap_or_else(|| incomplete());
-            if description(&record, "record.omitted").as_deref() == Some("deleted") {
-                workload.count("dead letters of deleted records", 1);
-                workload.history.borrow_mut().groups[group].omitted_records.push(position);
-                continue;
-            }
             let letter = parse_dead_letter(&record, position).unwrap_or_else(|| incomplete());
             let event = match letter.reason {
                 DeadReason::Rejected => "dead letters after a rejection",
@@ -218,7 +213,13 @@ async fn restart_group_repeatedly(workload: Rc<Workload>) {
         let mut offsets = vec![0; workload.plan.partitions as usize];
         let choice = client.random.below(4);
         match choice {
-            0 => delete_group(&workload, &mut client, 0).await,
+            0 => {
+                delete_group(&workload, &mut client, 0).await;
+                // The deletion has also removed the group's settings, which every node must know again.
+                let group = &workload.plan.groups[0];
+                alter_configs(&client, GROUP_RESOURCE, group.name, group.configs()).await;
+                sleep(SECOND / 5).await;
+            }
             1 => delete_offsets(&workload, &mut client).await,
             _ => {
                 for record in &workload.history.borrow().stored {
@@ -231,7 +232,7 @@ async fn restart_group_repeatedly(workload: Rc<Workload>) {
         }
         workload.history.borrow_mut().groups[0]
             .generations
-            .push(Generation { follows_deletion: choice < 2, ..new_generation(&workload, &offsets) });
+            .push(new_generation(&workload, &offsets));
         resume(&workload, 0);
     }
 }

@@ -3,13 +3,11 @@
 //! In the scenarios with three nodes, the owner, the share coordinator and the dead-letter topic each have a
 //! node of their own, so that a fault affects one of them.
 
-use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
 use broker_coordinator::limits::SNAPSHOT_APPENDED_MIN;
 use broker_features::limits::QUEUE_SNAPSHOT_AFTER_BYTES_MIN;
-use broker_metrics::discards::Reason;
 use broker_node::start::simulated;
 use broker_shard::queues::{QueueCommand, QueueStamp};
 use broker_shard::share_state::{ChainId, ChainPart, StateRequest, StateResponse};
@@ -25,7 +23,6 @@ use super::super::harness::{self, Scenario};
 use super::super::inspect::{self, leader_of, partition_id, replicas};
 use super::super::test_cluster::SECOND;
 use super::faults::{execute, on_shard, repeat_old_command};
-use super::history::Outcome;
 use super::operator::{enable_dead_letters, new_generation, reset_offsets, resume, suspend};
 use super::owners::STATE_TOPIC;
 use super::plan::{GroupPlan, Order, Placement, Plan};
@@ -97,7 +94,7 @@ pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 12] = [
     (unclean_election_reuses_offsets, &[InjectedBug::QueueNotTruncated]),
     (state_log_is_corrupted, &[InjectedBug::StateGapIgnored]),
     (full_disk_accepts_acknowledgements, &[]),
-    (unconfirmed_deletion_returns_after_reset, &[]),
+    (group_is_reset_after_unconfirmed_deletion, &[InjectedBug::DeletionNotInherited]),
 ];
 
 /// Returns a plan in which each role has its own node.
@@ -296,79 +293,68 @@ fn full_disk_accepts_acknowledgements(seed: u64, injected: Option<InjectedBug>) 
     })
 }
 
-/// A leader deletes consumed records while it is cut off, and the group is reset to them on its successor. The next
-/// election completes the deletion. The group must lose no other record, and each one that it loses must be counted.
-fn unconfirmed_deletion_returns_after_reset(seed: u64, injected: Option<InjectedBug>) -> Counts {
+/// A leader deletes consumed records and is cut off before its followers know. The group is reset to those records on
+/// the successor, and a later election completes the deletion. The group must not have started on them.
+fn group_is_reset_after_unconfirmed_deletion(seed: u64, injected: Option<InjectedBug>) -> Counts {
     let groups = vec![GroupPlan { delivery_limit: 1, locks_max: 5, ..GroupPlan::plain() }];
     let plan = Plan { groups, deletes_consumed: true, ..Plan::plain(seed, 3) };
-    let counts = run_plan(plan, injected, async |workload, faults| {
-        let deleted =
-            workload.within("an unconfirmed deletion", reset_during_deletion(workload, faults)).await;
-        let has_outcome = |offset: i64, outcome| {
-            let mut history = workload.history.borrow_mut();
-            let deliveries =
-                history.groups[0].deliveries().iter().filter(|each| each.record.offset == offset);
-            deliveries.flat_map(|each| &each.acknowledgements).any(|each| each.outcome == outcome)
-        };
-        // One of the records waits for its dead letter, and the last ones are not delivered.
-        let client = workload.client(0, "scenario");
-        enable_dead_letters(workload, &client, false).await;
-        sleep(SECOND / 5).await;
-        resume(workload, 0);
-        let has_died = || deleted.clone().any(|offset| has_outcome(offset, Outcome::Release));
-        workload.within("a record to die", until(has_died)).await;
-        suspend(workload, 0).await;
-
+    run_plan(plan, injected, async |workload, faults| {
+        let deleted_end =
+            workload.within("an unconfirmed deletion", cut_off_during_deletion(workload, faults)).await;
+        reset_offsets(workload, &mut workload.client(0, "resets"), &[0]).await;
+        let generation = new_generation(workload, &[0]);
+        workload.history.borrow_mut().groups[0].generations.push(generation);
         faults.heal().await;
         let is_healthy = || inspect::newest_image().is_some_and(|image| inspect::is_healthy(&image, 3));
         workload.within("the replica to rejoin the ISR", until(is_healthy)).await;
+        let described = async {
+            loop {
+                match execute("workers", QueueCommand::Describe).await {
+                    Some(stats) => break stats.start_offset,
+                    None => sleep(SECOND / 10).await,
+                }
+            }
+        };
+        let start = workload.within("the queue to be described", described).await;
+        if start < deleted_end {
+            workload.fail(&format!("the queue starts at {start}, but a replica has deleted up to {deleted_end}"));
+        }
+
+        // Records wait for their dead letters while the deposed leader can be elected again.
+        let client = workload.client(0, "scenario");
+        enable_dead_letters(workload, &client, false).await;
+        resume(workload, 0);
+        sleep(SECOND).await;
         cut_off_leader(workload, faults).await;
         faults.heal().await;
-        let has_returned = || replicas(TOPIC).iter().all(|replica| replica.log_start_offset() >= deleted.end);
-        workload.within("the deletion to be completed", until(has_returned)).await;
         enable_dead_letters(workload, &client, true).await;
-        resume(workload, 0);
-        let lost = deleted.clone().filter(|offset| !has_outcome(*offset, Outcome::Accept)).count();
-        workload.count("records overtaken", lost);
-        let counted =
-            || simulated::shards().iter().map(|shard| shard.discards.total(Reason::Overtaken)).sum::<u64>();
-        workload.within("the lost records to be counted", until(|| counted() >= lost as u64)).await;
-    });
-    assert!(counts.0.contains_key("dead letters of deleted records"), "seed {seed}: {:?}", counts.0);
-    counts
+    })
 }
 
-/// Resets the suspended group to offsets that only a deposed leader has deleted, and returns them.
-async fn reset_during_deletion(workload: &Workload, faults: &mut Faults) -> Range<i64> {
-    /// More than enough records for one that every consumer releases.
-    const DELETED_MIN: i64 = 50;
+/// Suspends the group, and replaces the leader when only it has deleted some records. Returns the end of those.
+async fn cut_off_during_deletion(workload: &Workload, faults: &mut Faults) -> i64 {
     let client = workload.client(0, "resets");
-    let starts = || replicas(TOPIC).into_iter().map(|replica| replica.log_start_offset());
+    let starts = || replicas(TOPIC).into_iter().map(|replica| replica.log.staged_start_offset().0);
     loop {
         // Waiting dead letters hold back the deletion, which then covers many records at once.
         enable_dead_letters(workload, &client, false).await;
         sleep(5 * SECOND).await;
         suspend(workload, 0).await;
-        enable_dead_letters(workload, &client, true).await;
-        while execute("workers", QueueCommand::Describe)
-            .await
-            .is_none_or(|stats| stats.dead_letters_waiting > 0)
+        let before = starts().max();
+        let deletion = async {
+            while starts().max() == before {
+                sleep(SECOND / 5_000).await;
+            }
+            cut_off_leader(workload, faults).await;
+        };
+        let both = futures_util::future::join(enable_dead_letters(workload, &client, true), deletion);
+        if reactor::timeout(30 * SECOND, both).await.is_ok()
+            && let Some(end) = starts().max()
+            && starts().filter(|start| *start == end).count() == 1
         {
-            sleep(SECOND / 500).await;
+            return end;
         }
-        // Any command commits the state of all queues.
-        execute("victim", QueueCommand::Delete(QueueStamp::default())).await;
-        cut_off_leader(workload, faults).await;
-        reset_offsets(workload, &mut workload.client(0, "resets"), &[0]).await;
-        let mut generation = new_generation(workload, &[0]);
-        sleep(SECOND).await;
-        let deleted = starts().min().unwrap()..starts().max().unwrap();
-        generation.starts.values_mut().for_each(|start| start.offset_max = deleted.end);
-        workload.history.borrow_mut().groups[0].generations.push(generation);
-        if deleted.end - deleted.start >= DELETED_MIN {
-            return deleted;
-        }
-        // The followers have learned of the deletion, or the new leader has repeated it before the reset.
+        // The followers have learned of the deletion, or the new leader has repeated it.
         faults.heal().await;
         resume(workload, 0);
     }
