@@ -103,7 +103,8 @@ class ShareConsumer(Kafka):
                 more = handle(record.value(), headers | {REDELIVERED: record.delivery_count() > 1})
                 self.consumer.acknowledge(record)
             if records:
-                time.sleep(JOB_SECONDS)
+                # Some job is then held most of the time.
+                time.sleep(3 * JOB_SECONDS)
                 assert not any(errors := self.consumer.commit_sync(TIMEOUT).values()), errors
 
 
