@@ -515,6 +515,7 @@ impl Round {
         has_quotas: bool,
     ) -> Result<Vec<TopicChange>, CommandError> {
         let bytes_before = self.image.accounted_bytes();
+        let counts_before = capacity::Counts::of(&self.image);
         let namespaces_before = self.image.namespaces().clone();
         let changes = self.image.apply_in_place(records).map_err(|fault| {
             error!(%fault, "a command produced records that are inconsistent with the metadata image");
@@ -525,6 +526,7 @@ impl Round {
         if has_quotas {
             namespaces::check_quotas(&self.image, &namespaces_before, records, &changes)?;
         }
+        capacity::check_queues(&self.image, &self.config, counts_before, records)?;
         let limit = capacity::metadata_bytes_limit(&self.image, &self.config);
         if self.image.accounted_bytes() > limit.max(bytes_before) && !is_internal_topic {
             let text = format!(

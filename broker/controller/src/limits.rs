@@ -51,6 +51,13 @@ pub const SHARD_PARTITIONS_FALLBACK: u64 = 131_072;
 pub const MEMORY_BYTES_PER_PARTITION: u64 = 8 << 10;
 /// Like [`MEMORY_BYTES_PER_PARTITION`], for each replica of a replicated partition.
 pub const MEMORY_BYTES_PER_REPLICA: u64 = 16 << 10;
+/// The part of the node's memory limit that each stored queue requires by default, in addition to its partition. A
+/// queue with messages takes about 21 KB, partition included, and the rest is left to the budgets.
+pub const MEMORY_BYTES_PER_QUEUE: u64 = 64 << 10;
+/// What each shard adds to [`MEMORY_BYTES_PER_QUEUE`]. It may have a batch in flight to every queue, which takes 14 KB.
+pub const MEMORY_BYTES_PER_QUEUE_AND_SHARD: u64 = 16 << 10;
+/// The part of `queues.bytes` that each stored queue requires. An idle one is charged less than 4 KB.
+pub const STATE_BYTES_PER_QUEUE: u64 = 5 << 10;
 /// The replication factor that the default partition limit of a cluster assumes.
 pub const ASSUMED_REPLICATION_FACTOR: u64 = 3;
 /// The maximum number of partitions that all views together report. They take no resources, except in the response

@@ -250,7 +250,7 @@ fn describe_memory(
     let (subject, gib) = if let Some(sessions) = sessions_per_node(requirements, node_load, survivors) {
         ("sessions", (sessions / SESSIONS_PER_GIB).max(node.cores * 1.5))
     } else {
-        let bytes = limits::admission_bytes(&node_load.workload, f64::from(nodes));
+        let bytes = limits::admission_bytes(&node_load.workload, f64::from(nodes), node.cores);
         if bytes <= buffer_bytes(profile, node) {
             return None;
         }
@@ -373,7 +373,7 @@ fn estimates(
     let used = buffer_bytes(profile, sizing.node) + sessions * profile.mqtt_session_bytes;
     put(
         "memory_gb_per_node",
-        used.max(limits::admission_bytes(&node_load.workload, nodes.expected)) / 1e9,
+        used.max(limits::admission_bytes(&node_load.workload, nodes.expected, sizing.node.cores)) / 1e9,
         "GB",
         source,
     );

@@ -143,6 +143,10 @@ impl Outbox {
         } else {
             let mut batch = PendingBatch::new(entry, self.in_flight_bytes.take().min(batch_bytes_max));
             batch.push(entry);
+            // A fanout starts many outboxes at once, each with a single batch.
+            if waiting.capacity() == 0 {
+                waiting.reserve_exact(1);
+            }
             waiting.push_back(batch);
         }
         if self.pending_bytes.get() == 0 {

@@ -267,12 +267,25 @@ impl Definitions {
 
     fn index_queue(&mut self, queue: Arc<QueueDefinition>) {
         self.topic_queues.insert_mut((queue.topic().unwrap_or_default(), queue.id));
+        if let QueueStorage::Source(topic) = queue.storage
+            && !self.queues.contains_key(&queue.id)
+        {
+            let readers = self.source_readers.get(&topic).map_or(1, |readers| readers + 1);
+            self.source_readers.insert_mut(topic, readers);
+        }
         self.queues.insert_mut(queue.id, queue);
     }
 
     fn unindex_queue(&mut self, queue: &QueueDefinition) {
         self.topic_queues.remove_mut(&(queue.topic().unwrap_or_default(), queue.id));
-        self.queues.remove_mut(&queue.id);
+        if self.queues.remove_mut(&queue.id)
+            && let QueueStorage::Source(topic) = queue.storage
+        {
+            match self.source_readers.get(&topic).copied() {
+                Some(readers @ 2..) => self.source_readers.insert_mut(topic, readers - 1),
+                _ => _ = self.source_readers.remove_mut(&topic),
+            }
+        }
     }
 
     fn add_binding(&mut self, record: &BindingRecord) -> Applied {

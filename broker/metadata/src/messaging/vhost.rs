@@ -41,6 +41,8 @@ pub struct Definitions {
     pub(super) queues: RedBlackTreeMapSync<Uuid, Arc<QueueDefinition>>,
     /// The topic and the ID of each entry of `queues`.
     pub(super) topic_queues: RedBlackTreeSetSync<(Uuid, Uuid)>,
+    /// The number of entries of `queues` that read each existing topic instead of owning one.
+    pub(super) source_readers: RedBlackTreeMapSync<Uuid, usize>,
     pub(super) users: RedBlackTreeMapSync<Str, Arc<UserAttributes>>,
     pub(super) cluster_name: Option<Str>,
     pub(super) global_parameters: RedBlackTreeMapSync<Str, Arc<String>>,
@@ -62,6 +64,7 @@ impl Default for Definitions {
             prefixes: RedBlackTreeSetSync::new_sync().insert(String::new()),
             queues: RedBlackTreeMapSync::new_sync(),
             topic_queues: RedBlackTreeSetSync::new_sync(),
+            source_readers: RedBlackTreeMapSync::new_sync(),
             users: RedBlackTreeMapSync::new_sync(),
             cluster_name: None,
             global_parameters: RedBlackTreeMapSync::new_sync(),
@@ -87,6 +90,17 @@ impl Definitions {
     /// Returns a stored queue, or the delay queue of an exchange.
     pub fn queue_by_id(&self, id: &Uuid) -> Option<&Arc<QueueDefinition>> {
         self.queues.get(id)
+    }
+
+    /// Returns the number of stored queues, delay queues and queues of rules.
+    pub fn queue_count(&self) -> usize {
+        self.queues.size()
+    }
+
+    /// Like [`Self::queue_count`], but a queue that reads an existing topic counts once for each of its `partitions`.
+    pub fn queue_part_count(&self, partitions: impl Fn(&Uuid) -> usize) -> usize {
+        let further = |(topic, readers): (&Uuid, &usize)| readers * partitions(topic).saturating_sub(1);
+        self.queue_count() + self.source_readers.iter().map(further).sum::<usize>()
     }
 
     /// Returns the queues that keep their messages in a topic, including those with `x-source` and delay queues.

@@ -42,7 +42,7 @@ async fn push_messages(messaging: &Rc<Messaging>, store: &Rc<LogStore>) {
     let source: Rc<dyn Source> = store.clone();
     let push = |offsets| forwarder::push(messaging, &source, offsets);
     if store.definition().is_delay_queue {
-        return take_due_messages(store, push).await;
+        return Box::pin(take_due_messages(store, push)).await;
     }
     store.share.update(|machine, _| machine.watch_dead_letters());
     loop {

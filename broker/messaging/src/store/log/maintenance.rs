@@ -77,8 +77,12 @@ impl LogStore {
     async fn maintain(&self, messaging: &Messaging) {
         while !self.is_closed() {
             let changed = self.changed();
-            let delay = self.catch_up().await;
-            let delay = self.trim_expired(messaging).await.and(delay).unwrap_or(Some(STORE_RETRY_DELAY));
+            // The box keeps the task of an idle queue small.
+            let work = Box::pin(async {
+                let delay = self.catch_up().await;
+                self.trim_expired(messaging).await.and(delay)
+            });
+            let delay = work.await.unwrap_or(Some(STORE_RETRY_DELAY));
             self.wake_dead_letters();
             // A busy queue changes all the time, and its consumers do most of this work anyway.
             let pause = delay.map_or(STORE_MAINTENANCE_PAUSE, |delay| delay.min(STORE_MAINTENANCE_PAUSE));
