@@ -55,9 +55,6 @@ pub enum HandoverError {
     /// The log already has a [`ReleaseGuard`].
     #[error("the partition is already moving")]
     AlreadyMoving,
-    /// The log's producers do not fit in the target's budget.
-    #[error("the target shard has no memory for the partition's producer state")]
-    NoMemory,
     /// The log is deleted or offline, or the disk is full or has failed.
     #[error(transparent)]
     Storage(#[from] StorageError),
@@ -105,19 +102,12 @@ impl std::fmt::Debug for ReleasedLog {
     }
 }
 
-impl Log {
-    /// Returns the memory that the log's producer state takes, for [`Store::check_room`].
-    pub fn producer_bytes(&self) -> usize {
-        self.cell.core.borrow().producers.heap_bytes()
-    }
-}
-
 impl Store {
     /// Does the part of a release that is possible while the log serves: it stops compaction, writes the log back
     /// and creates the handover file. This may wait for a checkpoint. Concurrent calls share their syncs.
     ///
     /// # Errors
-    /// Any [`HandoverError`] except `NoMemory`. It holds [`StorageError::Gone`] if the store has no such log.
+    /// Any [`HandoverError`]. It holds [`StorageError::Gone`] if the store has no such log.
     #[inline(never)]
     pub fn prepare_release(&self, id: LogId) -> LocalBoxFuture<'_, Result<ReleaseGuard, HandoverError>> {
         Box::pin(async move {
@@ -165,19 +155,15 @@ impl Store {
         })
     }
 
-    /// Checks that the store can take logs whose [producer state](Log::producer_bytes) has `producer_bytes` in
-    /// total. It reserves nothing.
+    /// Checks that the store can take further logs. It reserves nothing.
     ///
     /// # Errors
-    /// [`HandoverError::NoMemory`], or a storage error if the store rejects appends.
-    pub fn check_room(&self, producer_bytes: usize) -> Result<(), HandoverError> {
+    /// Fails with a storage error if the store rejects appends.
+    pub fn check_room(&self) -> Result<(), HandoverError> {
         let inner = self.inner();
         check_running(inner)?;
         if inner.no_space() {
             return Err(StorageError::NoSpace.into());
-        }
-        if producer_bytes > 0 && !inner.budget.has_room_for(producer_bytes) {
-            return Err(HandoverError::NoMemory);
         }
         Ok(())
     }

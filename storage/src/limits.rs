@@ -571,8 +571,6 @@ pub const HANDOVER_PREALLOCATED_BYTES: usize = 64 << 10;
 pub const HANDOVER_TAIL_BYTES_MAX: Knob = Knob::new("HANDOVER_TAIL_BYTES_MAX", 8 << 20, 4096..200_000);
 /// Maximum number of directories that a release syncs concurrently.
 pub const HANDOVER_DIR_SYNCS_MAX: usize = 16;
-/// Fraction of the producer state budget that must remain free after a shard has adopted logs.
-pub const HANDOVER_PRODUCER_HEADROOM_DIVISOR: usize = 4;
 
 // Relationships between these limits that the code relies on.
 const _: () = {

@@ -6,6 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use reactor::resource::Pooling;
+
 use crate::commit_rate::CommitActivity;
 use crate::dir_listing::SharedDirListing;
 use crate::disk_claims::DiskClaims;
@@ -100,8 +102,10 @@ pub struct StoreOptions {
     pub segment_writes: SegmentWrites,
     /// How commits are made durable.
     pub sync: SyncMode,
-    /// The memory limit for producer state (`producer.state.bytes`). New producers are rejected beyond it.
+    /// This shard's slice of the memory for producer state (`producer.state.bytes`).
     pub producer_bytes_max: usize,
+    /// How the shards of the node pool those slices. New producers are rejected beyond their sum.
+    pub producer_pooling: Pooling,
     /// The memory limit for the indexes of unfinalized segments, if it differs from the default.
     pub index_bytes_max: Option<usize>,
     /// Commit activity, shared by all shards in `data_dir` because they share a device.
@@ -144,6 +148,7 @@ impl StoreOptions {
             segment_writes: SegmentWrites::Auto,
             sync: SyncMode::Auto,
             producer_bytes_max: PRODUCER_BYTES_MAX,
+            producer_pooling: Pooling::default(),
             index_bytes_max: None,
             commit_activity: Arc::default(),
             claims: Arc::default(),

@@ -26,7 +26,7 @@
 //!
 //! # Memory
 //! A partition without producers allocates nothing, and each producer takes about 120 bytes. A
-//! [`ProducerBudget`] limits the total per shard. A client that uses too much has its new producers rejected,
+//! [`ProducerBudget`] limits the total per node. A client that uses too much has its new producers rejected,
 //! but no producer that might still retry is dropped (see [`ProducerExpiry`]). Expiry uses the broker's
 //! clock. Kafka uses record timestamps, and so immediately expires a producer of old records.
 
@@ -296,7 +296,7 @@ impl ProducerState {
         if self.uncommitted.as_ref().is_some_and(|above| above.is_full()) {
             self.commit_oldest(Offset::MAX);
         }
-        self.budget.usage.charge(batch.client, uncommitted::BYTES_PER_BATCH);
+        self.budget.charge_bytes(batch.client, uncommitted::BYTES_PER_BATCH);
         self.uncommitted.get_or_insert_default().push((*batch, base_offset, now), self.producers.as_deref());
     }
 
@@ -327,7 +327,7 @@ impl ProducerState {
             return false;
         };
         self.uncommitted.take_if(|above| above.is_empty());
-        self.budget.usage.release(batch.client, uncommitted::BYTES_PER_BATCH);
+        self.budget.release_bytes(batch.client, uncommitted::BYTES_PER_BATCH);
         self.record(&batch, base_offset, last_seen);
         true
     }
@@ -337,7 +337,7 @@ impl ProducerState {
         let batches: Vec<_> =
             self.uncommitted.take().into_iter().flat_map(|above| above.into_batches()).collect();
         for (batch, ..) in &batches {
-            self.budget.usage.release(batch.client, uncommitted::BYTES_PER_BATCH);
+            self.budget.release_bytes(batch.client, uncommitted::BYTES_PER_BATCH);
         }
         batches
     }

@@ -305,7 +305,8 @@ pub(crate) async fn has_commits(options: &StoreOptions) -> Result<bool, StorageE
 /// Creates the memory budgets for producer state and for indexes.
 fn budgets(options: &StoreOptions) -> (Rc<ProducerBudget>, Rc<IndexBudget>) {
     let indexes = options.index_bytes_max.map_or_else(IndexBudget::default, IndexBudget::new);
-    (Rc::new(ProducerBudget::new(options.producer_bytes_max)), Rc::new(indexes))
+    let producers = ProducerBudget::pooled(options.producer_pooling.clone(), options.producer_bytes_max);
+    (Rc::new(producers), Rc::new(indexes))
 }
 
 /// Builds the ring, positioned after the last commit of `chain`. Creates the first ring file if there is

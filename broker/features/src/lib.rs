@@ -19,7 +19,6 @@ pub mod record_features;
 pub mod tiering;
 
 use std::any::Any;
-use std::cell::Cell;
 use std::rc::Rc;
 
 use broker_config::ids::ShardId;
@@ -52,7 +51,7 @@ pub struct Features {
 impl Features {
     /// Creates the state of a shard, and registers its hooks. The caller must keep the result for as long as the shard
     /// runs. `queue_bytes` counts the memory of the queues together with that of the shard's share coordinators.
-    pub fn new(context: &Rc<Context>, queue_bytes: Rc<Cell<usize>>) -> Rc<Self> {
+    pub fn new(context: &Rc<Context>, queue_bytes: Rc<reactor::resource::PooledUsage>) -> Rc<Self> {
         let features = Rc::new(Self {
             context: Rc::clone(context),
             queues: Queues::new(queue_bytes),

@@ -25,7 +25,7 @@ use std::cell::{OnceCell, RefCell};
 
 use broker_config::memory::MemoryScale;
 use broker_metrics::MemoryUse;
-use reactor::resource::{ClientKey, MemoryPool};
+use reactor::resource::{ClientKey, MemoryPool, Pooling};
 
 pub use self::budgets::Budget;
 use self::declaration::{Meter, Size};
@@ -38,6 +38,8 @@ pub struct Ledger {
     scale: MemoryScale,
     /// A pool is created on first use, so that unused protocols cost nothing.
     pools: [OnceCell<Pool>; Budget::ALL.len()],
+    /// The budgets that are pooled with the other shards.
+    poolings: RefCell<Vec<(Budget, Pooling)>>,
     accounts: RefCell<Accounts>,
 }
 
@@ -55,7 +57,17 @@ pub struct Report {
 impl Ledger {
     /// Creates a ledger in which nothing is charged.
     pub fn new(scale: MemoryScale) -> Self {
-        Self { scale, pools: std::array::from_fn(|_| OnceCell::new()), accounts: RefCell::default() }
+        let pools = std::array::from_fn(|_| OnceCell::new());
+        Self { scale, pools, poolings: RefCell::default(), accounts: RefCell::default() }
+    }
+
+    /// Makes the charges of a budget count towards a total for the node. See [`Pool::fill`].
+    ///
+    /// # Panics
+    /// Panics if the pool is already in use.
+    pub fn pool_with_node(&self, budget: Budget, pooling: Pooling) {
+        assert!(self.pools[budget as usize].get().is_none(), "{budget:?} is already in use");
+        self.poolings.borrow_mut().push((budget, pooling));
     }
 
     /// Returns the size of a budget in bytes. See [`Budget::bytes_at`].
@@ -96,7 +108,10 @@ impl Ledger {
             let report = reports.iter().find(|report| report.budget == budget);
             let (used, limit) = match (report, budget.declaration().meter) {
                 (Some(report), _) => (report.used_bytes, report.limit_bytes),
-                (None, Meter::Pool) => (self.used(budget), self.limit(budget)),
+                (None, Meter::Pool) => match self.pools[budget as usize].get() {
+                    Some(pool) => (pool.used(), pool.reported_limit()),
+                    None => (0, self.limit(budget)),
+                },
                 (None, Meter::Report) => unreachable!("{budget:?} must be reported"),
                 (None, Meter::None) => return None,
             };
@@ -117,6 +132,8 @@ impl Ledger {
             Size::Tiers(_) => MemoryPool::with_tiers(budget.tiers_at(self.scale).map(|bytes| bytes as usize)),
             _ => MemoryPool::new(self.limit(budget)),
         };
-        Pool::new(budget, memory)
+        let poolings = self.poolings.borrow();
+        let pooling = poolings.iter().find(|(pooled, _)| *pooled == budget).map(|(_, pooling)| pooling.clone());
+        Pool::with_pooling(budget, memory, pooling)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use reactor::resource::{ClientKey, MemoryPool, Reservation, SizeClass};
+use reactor::resource::{ClientKey, Fill, MemoryPool, PooledUsage, Pooling, Reservation, SizeClass};
 use reactor::sync::Notify;
 
 use crate::{Budget, Owner};
@@ -19,6 +19,8 @@ struct Shared {
     budget: Budget,
     memory: Rc<MemoryPool>,
     limit: usize,
+    /// Set if the shards of the node pool this budget.
+    pooled: Option<PooledUsage>,
     /// Notified when a full pool has room again.
     drained: Notify,
 }
@@ -34,7 +36,23 @@ pub struct Charge {
 impl Pool {
     /// Wraps `memory`. Outside tests, [`Ledger::pool`](crate::Ledger::pool) provides the pools.
     pub fn new(budget: Budget, memory: Rc<MemoryPool>) -> Self {
-        Self(Rc::new(Shared { budget, limit: memory.limit(), memory, drained: Notify::new() }))
+        Self::with_pooling(budget, memory, None)
+    }
+
+    pub(crate) fn with_pooling(budget: Budget, memory: Rc<MemoryPool>, pooling: Option<Pooling>) -> Self {
+        let limit = memory.limit();
+        let pooled = pooling.map(|pooling| PooledUsage::new(pooling, limit));
+        Self(Rc::new(Shared { budget, limit, pooled, memory, drained: Notify::new() }))
+    }
+
+    /// Returns how full the node's budget is if the shards [pool](crate::Ledger::pool_with_node) it, and otherwise how
+    /// full this shard's is. The other methods consider only this shard's slice.
+    pub fn fill(&self) -> Fill {
+        self.0.pooled.as_ref().map_or(Fill { used: self.used(), limit: self.limit() }, PooledUsage::fill)
+    }
+
+    pub(crate) fn reported_limit(&self) -> usize {
+        self.0.pooled.as_ref().map_or(self.limit(), PooledUsage::reported_limit)
     }
 
     /// Returns the underlying pool, for Kafka requests. They can span namespaces, so their reservations name only a
@@ -108,8 +126,17 @@ impl Pool {
     }
 
     fn assign(&self, owner: &Owner, reservation: Reservation) -> Charge {
-        owner.record(self.0.budget, 0, reservation.bytes());
+        self.record(owner, 0, reservation.bytes());
         Charge { pool: self.clone(), owner: owner.clone(), reservation }
+    }
+
+    /// Passes the change of a reservation on to its owner and to the node.
+    #[inline]
+    fn record(&self, owner: &Owner, old_bytes: usize, bytes: usize) {
+        owner.record(self.0.budget, old_bytes, bytes);
+        if let Some(pooled) = &self.0.pooled {
+            pooled.set(self.used());
+        }
     }
 }
 
@@ -150,7 +177,7 @@ impl Charge {
         }
         let may_unblock = bytes < old_bytes && !self.pool.has_room();
         self.reservation.force_resize(bytes);
-        self.owner.record(self.pool.0.budget, old_bytes, bytes);
+        self.pool.record(&self.owner, old_bytes, bytes);
         if may_unblock && self.pool.has_room() {
             self.pool.0.drained.notify_all();
         }
@@ -161,7 +188,7 @@ impl Charge {
     pub fn try_grow_to(&mut self, bytes: usize) -> bool {
         let old_bytes = self.bytes();
         let is_allowed = bytes <= old_bytes || self.reservation.try_resize(bytes);
-        self.owner.record(self.pool.0.budget, old_bytes, self.bytes());
+        self.pool.record(&self.owner, old_bytes, self.bytes());
         is_allowed
     }
 

@@ -28,9 +28,17 @@ pub const CLEANER_BACKOFF_MAX: Duration = Duration::from_secs(365 * 86_400);
 /// How many seconds a shard waits during shutdown for requests to complete and responses to be read, before
 /// it closes the connections.
 pub const SHUTDOWN_GRACE_SECONDS: u64 = 10;
+/// How long a stopping shard waits for the handovers of the others, which end by themselves unless they make progress.
+pub const SHUTDOWN_HANDOVER_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// How long it waits for the others at each step of closing the listeners and dismissing producers.
+pub const SHUTDOWN_STEP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The size of the offset index of a `__consumer_offsets` segment. It has one entry per batch, so it holds
 /// 16,384 batches.
 pub const OFFSETS_INDEX_BYTES: i32 = 128 << 10;
+/// The most producer state, and the most queue state, that one shard may hold by borrowing from the others. Checkpoints
+/// and loads take time in proportion to it, and the producers of one partition must fit in a checkpoint frame.
+pub const SHARD_STATE_BYTES_MAX: usize = 448 << 20;
+const _: () = assert!(SHARD_STATE_BYTES_MAX < storage::limits::CHECKPOINT_FRAME_BYTES_MAX);
 /// How often idle producers are expired while producer state uses much of its memory.
 pub const PRODUCER_EXPIRY_PRESSURE_INTERVAL: Duration = Duration::from_secs(10);
 /// [`PRODUCER_EXPIRY_PRESSURE_INTERVAL`] applies while producer state uses more than 1/N of its memory.

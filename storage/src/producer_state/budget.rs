@@ -1,4 +1,4 @@
-//! The memory budget for the producer state of a shard.
+//! The memory budget for producer state, which the shards of a node [pool](PooledUsage).
 //!
 //! Dropping a producer that may still retry would store its batch twice. Each client is therefore limited
 //! relative to the memory that it leaves free (see [`ClientUsage`]). As the memory fills, idle producers expire
@@ -10,13 +10,10 @@ use std::ops::Range;
 use std::time::Duration;
 
 use reactor::Instant;
-use reactor::resource::{ClientKey, ClientUsage};
+use reactor::resource::{ClientKey, ClientUsage, Fill, PooledUsage, Pooling};
 
 use super::table::{ProducerTable, SLOT_BYTES};
-use crate::limits::{
-    HANDOVER_PRODUCER_HEADROOM_DIVISOR, PRODUCER_BYTES_MAX, PRODUCER_LOW_MEMORY_DIVISOR,
-    PRODUCER_LOW_USAGE_DIVISOR,
-};
+use crate::limits::{PRODUCER_BYTES_MAX, PRODUCER_LOW_MEMORY_DIVISOR, PRODUCER_LOW_USAGE_DIVISOR};
 
 /// How much of the memory a client holds, which determines how soon a shortage affects it.
 ///
@@ -67,7 +64,9 @@ impl UsageClass {
 
 /// The memory budget for producer state, shared by all partitions of a shard.
 pub struct ProducerBudget {
+    /// What the clients hold on this shard. Its limit is the shard's slice.
     pub(super) usage: ClientUsage,
+    pooled: PooledUsage,
     rejected: LoggedCounter,
     expired_early: LoggedCounter,
     is_low: Cell<bool>,
@@ -107,10 +106,16 @@ impl Default for ProducerBudget {
 }
 
 impl ProducerBudget {
-    /// Creates a budget of `limit_bytes`.
+    /// Creates a budget of `limit_bytes` for a single shard.
     pub fn new(limit_bytes: usize) -> Self {
+        Self::pooled(Pooling::default(), limit_bytes)
+    }
+
+    /// Creates the budget of a shard that contributes `slice_bytes` to that of its node.
+    pub fn pooled(pooling: Pooling, slice_bytes: usize) -> Self {
         Self {
-            usage: ClientUsage::new(limit_bytes),
+            usage: ClientUsage::new(slice_bytes),
+            pooled: PooledUsage::new(pooling, slice_bytes),
             rejected: LoggedCounter::default(),
             expired_early: LoggedCounter::default(),
             is_low: Cell::new(false),
@@ -118,9 +123,14 @@ impl ProducerBudget {
         }
     }
 
-    /// Returns the limit in bytes. Recovered state is accepted even if it exceeds the limit.
+    /// Returns this shard's [part](PooledUsage::reported_limit) of the limit. Recovered state is accepted beyond it.
     pub fn limit_bytes(&self) -> usize {
-        self.usage.limit()
+        self.pooled.reported_limit()
+    }
+
+    /// Returns how full the node's budget is.
+    pub(super) fn fill(&self) -> Fill {
+        self.pooled.fill()
     }
 
     /// Returns the bytes used by all partitions of the shard.
@@ -133,15 +143,9 @@ impl ProducerBudget {
         self.expired_early.total.get()
     }
 
-    /// Returns whether another shard's state of `bytes` fits, without causing new producers to be rejected.
-    pub(crate) fn has_room_for(&self, bytes: usize) -> bool {
-        let limit = self.limit_bytes();
-        self.used_bytes() + bytes <= limit - limit / HANDOVER_PRODUCER_HEADROOM_DIVISOR
-    }
-
     /// Returns whether this client may add another producer.
     pub(super) fn has_capacity(&self, client: ClientKey) -> bool {
-        self.has_capacity_excluding(client, 0)
+        self.fits(client, self.fill())
     }
 
     /// Like [`Self::has_capacity`], but ignores state without a known client unless this client is heavy. On
@@ -150,18 +154,21 @@ impl ProducerBudget {
     /// Followers store every producer that their leaders accepted, with no known client and no limit. Without
     /// this rule, one client of two leaders could fill the budget of a follower.
     pub(super) fn has_capacity_excluding_replicated(&self, client: ClientKey) -> bool {
+        // It is not known how much of the other shards' state is replicated, so this shard's slice also suffices.
+        let slice = Fill { used: self.used_bytes(), limit: self.usage.limit() };
+        let replicated_bytes = self.usage.held_by_address(ClientKey::UNKNOWN);
+        let fits = |fill: Fill| self.fits(client, Fill { used: fill.used - replicated_bytes, ..fill });
         let has_capacity = client != ClientKey::UNKNOWN
             && UsageClass::of(&self.usage, client) != UsageClass::HeavyClient
-            && self.has_capacity_excluding(client, self.usage.held_by_address(ClientKey::UNKNOWN));
+            && (fits(self.fill()) || fits(slice));
         self.rejected.total.set(self.rejected.total.get() - u64::from(has_capacity));
         has_capacity
     }
 
-    fn has_capacity_excluding(&self, client: ClientKey, excluded_bytes: usize) -> bool {
-        let limit = self.limit_bytes();
-        let threshold = limit * UsageClass::of(&self.usage, client).rejection_permille() / 1000;
-        self.used_bytes() < threshold + excluded_bytes
-            && self.usage.allows(client, SLOT_BYTES, limit + excluded_bytes)
+    fn fits(&self, client: ClientKey, fill: Fill) -> bool {
+        let threshold = fill.limit * UsageClass::of(&self.usage, client).rejection_permille() / 1000;
+        fill.used < threshold
+            && self.usage.allows(client, SLOT_BYTES, self.used_bytes() + (fill.limit - fill.used))
     }
 
     /// Counts the rejection of a new producer.
@@ -175,18 +182,28 @@ impl ProducerBudget {
 
     /// Charges `count` producers to a client.
     pub(super) fn charge(&self, client: ClientKey, count: usize) {
-        self.usage.charge(client, count * SLOT_BYTES);
+        self.charge_bytes(client, count * SLOT_BYTES);
     }
 
     /// Releases the charge for one producer.
     pub(super) fn release(&self, client: ClientKey) {
-        self.usage.release(client, SLOT_BYTES);
+        self.release_bytes(client, SLOT_BYTES);
+    }
+
+    pub(super) fn charge_bytes(&self, client: ClientKey, bytes: usize) {
+        self.usage.charge(client, bytes);
+        self.pooled.set(self.usage.used());
+    }
+
+    pub(super) fn release_bytes(&self, client: ClientKey, bytes: usize) {
+        self.usage.release(client, bytes);
+        self.pooled.set(self.usage.used());
     }
 
     /// Updates the charge for a table's overhead from `before` to `after` bytes.
     pub(super) fn resize(&self, before: usize, after: usize) {
         self.usage.charge(ClientKey::UNKNOWN, after);
-        self.usage.release(ClientKey::UNKNOWN, before);
+        self.release_bytes(ClientKey::UNKNOWN, before);
     }
 
     /// Releases all producers of a partition. For a large table, [`Self::release_step`] completes the work
@@ -234,15 +251,27 @@ mod tests {
     use super::*;
 
     #[test]
+    fn producers_of_all_shards_count_towards_one_limit() {
+        let (pooling, client) = (Pooling { shards: 2, ..Pooling::default() }, ClientKey::new([2, 2, 2]));
+        let [packed, other] = [(); 2].map(|()| ProducerBudget::pooled(pooling.clone(), 1 << 20));
+        packed.charge_bytes(ClientKey::UNKNOWN, 3 << 19);
+        assert!(packed.has_capacity(client) && other.has_capacity(client));
+        packed.charge_bytes(ClientKey::UNKNOWN, 1 << 19);
+        assert!(!packed.has_capacity(client) && !other.has_capacity(client));
+        other.count_rejection();
+        assert!(other.has_capacity_excluding_replicated(client));
+    }
+
+    #[test]
     fn replicated_producers_do_not_block_low_usage_clients() {
         let (budget, client) = (ProducerBudget::new(1 << 20), ClientKey::new([2, 2, 2]));
-        budget.usage.charge(ClientKey::UNKNOWN, budget.limit_bytes());
+        budget.charge_bytes(ClientKey::UNKNOWN, budget.limit_bytes());
         budget.rejected.add(1);
         assert!(
             !budget.has_capacity(client) && !budget.has_capacity_excluding_replicated(ClientKey::UNKNOWN)
         );
         assert!(budget.has_capacity_excluding_replicated(client));
-        budget.usage.charge(client, budget.limit_bytes() / PRODUCER_LOW_USAGE_DIVISOR + 1);
+        budget.charge_bytes(client, budget.limit_bytes() / PRODUCER_LOW_USAGE_DIVISOR + 1);
         assert!(!budget.has_capacity_excluding_replicated(client));
     }
 }

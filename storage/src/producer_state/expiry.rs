@@ -1,13 +1,13 @@
 //! Decides which idle producers expire.
 //!
 //! A producer expires after being idle for `producer.id.expiration.ms`. If its client uses more than half of
-//! its memory limit, or the shard's memory is filling up, the timeout shrinks as usage grows, down to
+//! its memory limit, or the node's memory is filling up, the timeout shrinks as usage grows, down to
 //! [`PRODUCER_RETENTION_MS_MIN`]. By then, clients have long stopped retrying. Broker downtime and clock jumps
 //! do not count toward that minimum.
 
 use std::ops::Range;
 
-use reactor::resource::{ClientKey, ClientUsage};
+use reactor::resource::{ClientKey, ClientUsage, Fill};
 
 use super::budget::{ProducerBudget, UsageClass};
 use super::producer::Producer;
@@ -21,6 +21,7 @@ const EARLY_EXPIRY_UTILIZATION: Range<usize> = 500..1000;
 /// depend on the order of visits.
 pub struct ProducerExpiry {
     usage: ClientUsage,
+    fill: Fill,
     now: Timestamp,
     steady_ms: u64,
     expiration_ms: u64,
@@ -29,7 +30,7 @@ pub struct ProducerExpiry {
 impl ProducerExpiry {
     /// Starts a pass at `now`. `steady_ms` is how long the broker has been running without a clock jump.
     pub fn new(budget: &ProducerBudget, now: Timestamp, steady_ms: u64, expiration_ms: u64) -> Self {
-        Self { usage: budget.usage.clone(), now, steady_ms, expiration_ms }
+        Self { usage: budget.usage.clone(), fill: budget.fill(), now, steady_ms, expiration_ms }
     }
 
     /// Returns whether the producer has been idle for `producer.id.expiration.ms`.
@@ -46,11 +47,12 @@ impl ProducerExpiry {
 
     /// Returns how long the idle producers of a client are retained.
     fn retention_ms(&self, client: ClientKey, min_ms: u64) -> u64 {
-        let used_permille = self.usage.used() * 1000 / self.usage.limit();
-        let shard_pressure =
+        let used_permille = self.fill.used * 1000 / self.fill.limit;
+        let node_pressure =
             pressure(used_permille, UsageClass::of(&self.usage, client).early_expiry_permille());
-        let client_pressure = pressure(self.usage.utilization(client) as usize, EARLY_EXPIRY_UTILIZATION);
-        let earlier_ms = (self.expiration_ms - min_ms) / 1000 * shard_pressure.max(client_pressure);
+        let utilization = self.usage.utilization(client, self.fill.limit.saturating_sub(self.fill.used));
+        let client_pressure = pressure(utilization as usize, EARLY_EXPIRY_UTILIZATION);
+        let earlier_ms = (self.expiration_ms - min_ms) / 1000 * node_pressure.max(client_pressure);
         let retention_ms = self.expiration_ms - earlier_ms;
         if self.steady_ms < retention_ms { self.expiration_ms } else { retention_ms }
     }

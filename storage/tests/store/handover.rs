@@ -272,9 +272,9 @@ fn source_adopts_log_that_target_rejects() {
     run(move || async move {
         let [source, target] = start(&path, 0).await;
         fill(&source, &source.create_log(replica()).unwrap(), 3).await;
-        assert!(matches!(target.check_room(usize::MAX / 2), Err(HandoverError::NoMemory)));
-        target.check_room(1_000).unwrap();
+        target.check_room().unwrap();
         target.poison("the disk has failed");
+        assert!(target.check_room().is_err());
         let Err((released, error)) = target.adopt(release(&source).await).await else { panic!("adopted") };
         assert!(matches!(error, HandoverError::Storage(StorageError::Poisoned(_))));
         let log = source.adopt(released).await.unwrap();

@@ -1,11 +1,10 @@
 //! The share runtimes of one shard: one for each `__share_group_state` partition that the shard leads.
 
-use std::cell::Cell;
 use std::rc::Rc;
 
 use broker_shard::partition::Partition;
 use broker_shard::shard::Shard;
-use reactor::resource::FairSemaphore;
+use reactor::resource::{FairSemaphore, PooledUsage};
 use reactor::sync::Notify;
 
 use super::runtime::ShareRuntime;
@@ -14,8 +13,7 @@ use crate::leaders::Leaders;
 /// State shared by the share runtimes of a shard.
 pub(super) struct Shared {
     pub(super) shard: Rc<Shard>,
-    pub(super) used_bytes: Rc<Cell<usize>>,
-    pub(super) bytes_max: usize,
+    pub(super) used_bytes: Rc<PooledUsage>,
     pub(super) loaded: Notify,
 }
 
@@ -29,9 +27,9 @@ pub struct ShareRuntimes {
 }
 
 impl ShareRuntimes {
-    /// Creates an empty set of runtimes. They add their memory to `used_bytes`, whose limit is `bytes_max`.
-    pub fn new(shard: Rc<Shard>, used_bytes: Rc<Cell<usize>>, bytes_max: usize) -> Self {
-        let shared = Rc::new(Shared { shard, used_bytes, bytes_max, loaded: Notify::new() });
+    /// Creates an empty set of runtimes. They add their memory to `used_bytes`, and obey its limit.
+    pub fn new(shard: Rc<Shard>, used_bytes: Rc<PooledUsage>) -> Self {
+        let shared = Rc::new(Shared { shard, used_bytes, loaded: Notify::new() });
         Self { shared, leaders: Leaders::default(), topic_creation: FairSemaphore::new(1) }
     }
 

@@ -1,6 +1,5 @@
 //! Tests of the share coordinator's decisions, and of its runtime on a real log.
 
-use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -9,6 +8,7 @@ use broker_shard::partition::Partition;
 use broker_shard::shard::Shard;
 use broker_shard::share_state::{ChainId, ChainPart, StateRequest, StateResponse};
 use bytes::Bytes;
+use reactor::resource::{PooledUsage, Pooling};
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
 use wire::kafka::{ErrorCode, Uuid};
@@ -187,7 +187,7 @@ fn partition_mapping_is_stable() {
 struct Fixture {
     shard: Rc<Shard>,
     partition: Rc<Partition>,
-    used_bytes: Rc<Cell<usize>>,
+    used_bytes: Rc<PooledUsage>,
     runtimes: ShareRuntimes,
 }
 
@@ -199,8 +199,9 @@ fn with_fixture<F: Future<Output = ()> + 'static>(
     let [shard_dir, log_dir] = dirs.each_ref().map(|dir| dir.path().to_path_buf());
     let run = move || async move {
         let shard = Rc::new(shard_with(&shard_dir, image(&[("orders", 7)])).await);
-        let (partition, used_bytes) = (partitions(&log_dir, 1).await.remove(0), Rc::<Cell<usize>>::default());
-        let runtimes = ShareRuntimes::new(Rc::clone(&shard), Rc::clone(&used_bytes), bytes_max);
+        let partition = partitions(&log_dir, 1).await.remove(0);
+        let used_bytes = Rc::new(PooledUsage::new(Pooling::default(), bytes_max));
+        let runtimes = ShareRuntimes::new(Rc::clone(&shard), Rc::clone(&used_bytes));
         let fixture = Fixture { shard, partition, used_bytes, runtimes };
         fixture.reload().await;
         test(fixture).await;

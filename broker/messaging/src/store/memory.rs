@@ -240,7 +240,8 @@ impl MemoryStore {
     fn remember_ids(&self, ids: &BatchIds) {
         let (pool, mut len_max) = (self.messaging.pool(Budget::MessageIds), TEMPORARY_IDS_MAX);
         let mut recent = self.recent_ids.borrow_mut();
-        if pool.used() > pool.limit() / 2 {
+        let node = pool.fill();
+        if pool.used() > pool.limit() / 2 && node.used > node.limit / 2 {
             let queues = self.messaging.temporary_stores.stores.borrow().len().max(1);
             len_max = (pool.limit() / 2 / MESSAGE_ID_BYTES / queues).clamp(TEMPORARY_IDS_MIN, len_max);
             let is_shortened = len_max < TEMPORARY_IDS_MAX && recent.len() + ids.len() > len_max;

@@ -113,11 +113,11 @@ fn request_budget(context: &Context, messaging: &Messaging) -> BudgetSnapshot {
 
 /// Returns the usage of the shard's budgets, after asking the state that counts itself.
 fn memory_usage(messaging: &Messaging, queue_bytes: usize) -> Vec<MemoryUse> {
-    let Context { shard, config, groups, transactions, .. } = &*messaging.context;
+    let Context { shard, groups, transactions, .. } = &*messaging.context;
     let store = shard.store.stats();
     let state = [
         (Budget::Groups, groups.memory().used(), groups.memory().limit()),
-        (Budget::Queues, queue_bytes, config.queue.bytes_max as usize),
+        (Budget::Queues, queue_bytes, messaging.features.queues.memory().reported_limit()),
         (Budget::Transactions, transactions.used_bytes(), transactions.limit_bytes()),
         (Budget::Producers, store.producer_bytes as usize, store.producer_bytes_max as usize),
         (Budget::Indexes, store.index_bytes as usize, store.index_bytes_max as usize),

@@ -475,7 +475,7 @@ mod tests {
             let transactions = &TransactionRuntimes::new(Rc::clone(&shard), &config.transaction);
             let parts = ShardParts {
                 transactions,
-                share_coordinators: &ShareRuntimes::new(Rc::clone(&shard), Rc::default(), 0),
+                share_coordinators: &ShareRuntimes::new(Rc::clone(&shard), Rc::default()),
                 replica_manager: None,
                 shard: &shard,
                 groups: &groups,

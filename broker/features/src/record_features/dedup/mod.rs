@@ -106,6 +106,7 @@ pub(crate) async fn release(features: &Features, id: PartitionId) -> Option<Rele
     window.is_released.set(true);
     window.changed.notify_all();
     let (ids, load_from) = (window.ids.take(), window.load_from.replace(Some(0)));
+    window.charge_ids();
     // A load that has found no ID yet may not know where to start either.
     let is_usable = is_current && (load_from.is_none() || ids.len() > 0);
     is_usable.then_some(ReleasedWindow { ids, load_from })
@@ -154,6 +155,12 @@ pub(crate) fn first_needed_offset(features: &Rc<Features>, partition: &Rc<Partit
     let window = Window::start(features, partition);
     let first = window.ids.borrow().first_offset().map(|first| first.max(first_loadable_offset(partition)));
     window.load_from.get().into_iter().chain(first).min().unwrap_or(i64::MAX)
+}
+
+/// Returns whether this shard must forget IDs: the node's budget is full, and the shard holds at least its slice.
+fn has_too_many_ids(context: &Context) -> bool {
+    let pool = context.shard.ledger.pool(Budget::MessageIds);
+    !pool.has_room() && pool.fill().is_full()
 }
 
 /// Returns an estimate of the offset from which the log has [`limits::DEDUP_LOAD_BYTES_MAX`].
@@ -336,7 +343,7 @@ impl Window {
                 budget.step().await;
             }
             self.charge_ids();
-            if !context.shard.ledger.pool(Budget::MessageIds).has_room() {
+            if has_too_many_ids(context) {
                 self.sweep(features).await;
             }
         }
@@ -371,7 +378,7 @@ impl Window {
         self.ids.borrow_mut().expire_before(reactor::wall_clock_ms().saturating_sub(window_ms));
     }
 
-    /// Frees the memory of expired IDs. If the shard has too many, the largest windows are shortened.
+    /// Frees the memory of expired IDs. If the node has too many, the largest windows are shortened.
     async fn sweep(&self, features: &Features) {
         let context = &features.context;
         self.expire();
@@ -380,7 +387,7 @@ impl Window {
             let (windows, bytes) = (features.deduplication.windows.borrow(), self.memory.borrow().bytes());
             windows.values().all(|other| other.memory.borrow().bytes() <= 2 * bytes)
         };
-        let is_over_limit = !context.shard.ledger.pool(Budget::MessageIds).has_room() && is_among_largest();
+        let is_over_limit = has_too_many_ids(context) && is_among_largest();
         if is_over_limit {
             self.ids.borrow_mut().expire_oldest();
             context.shard.metrics.dedup_windows_shortened.add(1);

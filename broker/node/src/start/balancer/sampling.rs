@@ -71,8 +71,8 @@ impl Counters {
         let context = &features.context;
         let (store, ledger) = (context.shard.store.stats(), &context.shard.ledger);
         let budgets = [
-            // One client can use only half of this budget, and idle producers start to expire early there.
-            (store.producer_bytes, store.producer_bytes_max / 2),
+            // These are the shard's own slices, although it may borrow. One client can use only half of the first.
+            (store.producer_bytes, context.config.store.producer_state_bytes / 2),
             (ledger.used(Budget::MessageIds) as u64, ledger.limit(Budget::MessageIds) as u64),
             (features.queues.used_bytes() as u64, context.config.queue.bytes_max),
         ];
