@@ -2,7 +2,7 @@
 //!
 //! The exit code is 0 after a requested shutdown, and 1 if startup failed or a storage directory was
 //! displaced. A configuration error exits with [`CONFIGURATION_EXIT_CODE`], which tells a supervisor not to
-//! restart the broker.
+//! restart the broker. A cluster node that could not finish its handover exits with [`HANDOVER_EXIT_CODE`].
 
 pub mod disks;
 pub mod ephemeral;
@@ -36,9 +36,11 @@ use logging::MessageStyle;
 const SECOND_SIGNAL_EXIT_CODE: i32 = 130;
 /// `EX_CONFIG` from sysexits.h. The systemd unit lists it in `RestartPreventExitStatus`.
 const CONFIGURATION_EXIT_CODE: u8 = 78;
+/// `EX_TEMPFAIL` from sysexits.h.
+const HANDOVER_EXIT_CODE: u8 = 75;
 
 /// Runs the broker until SIGTERM or SIGINT. A second signal exits immediately, like a crash, and the next
-/// start recovers.
+/// start recovers. SIGHUP is ignored.
 pub fn run(sources: &Sources, open_bucket: OpenBucket) -> ExitCode {
     let started = Instant::now();
     abort_on_panic();
@@ -56,10 +58,15 @@ pub fn run(sources: &Sources, open_bucket: OpenBucket) -> ExitCode {
             let reason = wait_for_shutdown(&signals, &broker, &config);
             supervisor::notify(supervisor::STOPPING);
             info!("shutting down: finishing in-flight requests and flushing segments");
-            broker.stop();
-            info!("stopped");
+            let has_handed_over = broker.stop();
+            if has_handed_over {
+                info!("stopped");
+            } else {
+                error!(code = HANDOVER_EXIT_CODE, "stopped without finishing the handover");
+            }
             match reason {
-                ShutdownReason::Signal => ExitCode::SUCCESS,
+                ShutdownReason::Signal if has_handed_over => ExitCode::SUCCESS,
+                ShutdownReason::Signal => ExitCode::from(HANDOVER_EXIT_CODE),
                 ShutdownReason::Displaced => ExitCode::FAILURE,
             }
         }
@@ -208,6 +215,7 @@ fn start(
     // Block signals before starting any thread. A thread without the mask would receive the signal and
     // terminate the process.
     signal::block()
+        .and_then(|()| signal::block_hangup())
         .map_err(|error| StartupFailure { reason: format!("cannot mask signals: {error}"), exit_code: 1 })?;
     let signals = Signals::listen();
     // A failure is not fatal. If descriptors run out later, the failing accept or partition reports it.
@@ -319,7 +327,7 @@ fn format_listeners(addresses: &[Addresses], listeners: &[Listener]) -> String {
     addresses.iter().zip(listeners).map(shared).collect::<Vec<_>>().join(", ")
 }
 
-/// Handles SIGTERM and SIGINT, beginning before the broker starts.
+/// Handles SIGTERM, SIGINT and SIGHUP, beginning before the broker starts.
 struct Signals {
     /// Whether the broker has started and needs an orderly shutdown. Before that, a signal exits the process
     /// immediately and the next start recovers.
@@ -332,6 +340,11 @@ impl Signals {
         let serving = Arc::new(AtomicBool::new(false));
         let (sender, first) = sync_channel(1);
         let is_serving = Arc::clone(&serving);
+        std::thread::spawn(|| {
+            while signal::wait_for_hangup().is_ok() {
+                info!("ignoring SIGHUP; restart the broker to reload its configuration");
+            }
+        });
         std::thread::spawn(move || {
             match signal::wait() {
                 Ok(signal) => info!(?signal, "signal received"),

@@ -90,7 +90,8 @@ async fn build_report(manager: &ReplicaManager, replica: &HostedReplica) -> Repl
         && !log.is_offline()
         && !log.is_gone()
         && !manager.shard.store.is_poisoned()
-        && !manager.is_stopping.get();
+        // A stopping replica must lead again to pass on the records that only it has.
+        && (!manager.is_stopping.get() || replica.had_sole_records.get());
     report(is_healthy, if is_healthy { log.flushed_offset() } else { log.end_offset() })
 }
 

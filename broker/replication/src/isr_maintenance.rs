@@ -8,8 +8,8 @@
 //! change is requested; the [ISR tracker](broker_consensus::isr::leader) decides whether it is safe.
 
 pub(crate) mod controller_requests;
+mod shutdown;
 
-use std::ops::Bound;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ use crate::leader_stream::LeaderStream;
 use crate::limits::{
     APPEND_PAUSE_MAX, ELECTION_PROGRESS_TIMEOUT, FENCED_FOLLOWER_TIMEOUT, FOLLOWER_STARTUP_GRACE_PERIOD,
     HANDOVER_RETRY_DELAY, HIGH_WATERMARK_STALL_TIMEOUT, ISR_CHECK_INTERVAL, PARTITIONS_PER_YIELD,
-    REBUILD_SOURCE_REPLICAS_MIN, SHUTDOWN_POLL_INTERVAL, SHUTDOWN_REPLICATION_TIMEOUT,
+    REBUILD_SOURCE_REPLICAS_MIN, RESIGNATION_TIMEOUT,
     STREAM_RESPONSE_TIMEOUT, UNCLEAN_ELECTION_DELAY, UNREACHABLE_FOLLOWER_TIMEOUT, WAITING_LEADERS_PER_CHECK,
 };
 use crate::timeouts::ShardTimeouts;
@@ -577,7 +577,8 @@ fn rebuild_request(
 /// any ISR member if this replica is being removed, stopping or unhealthy.
 ///
 /// Appends are held until the successor has every record, so that it wins the election and `acks=1` loses
-/// nothing. If the epoch is not bumped in time, appends resume; an election is safe at any time.
+/// nothing. If the epoch is not bumped in time, appends resume. An election is safe at any time, but it would then
+/// repeat the work that the preparation had finished, so the leader waits much longer once it has resigned.
 fn hand_over(manager: &ReplicaManager, leader: &LeaderState, views: &[FollowerView<'_>]) {
     let (log, now, epoch) = (&leader.partition.log, reactor::now(), leader.tracker.borrow().epoch());
     let members = || views.iter().filter(|view| view.in_isr && view.fenced_for.is_none());
@@ -596,8 +597,9 @@ fn hand_over(manager: &ReplicaManager, leader: &LeaderState, views: &[FollowerVi
         }
         return manager.request_from_controller(log.id(), request);
     }
-    let is_unhealthy =
-        is_blocking_progress(manager, leader, views, is_alone) || is_unfit_to_lead(manager, leader, views);
+    let must_replicate = manager.is_stopping.get() && leader.has_sole_records();
+    let is_unhealthy = (is_blocking_progress(manager, leader, views, is_alone) && !must_replicate)
+        || is_unfit_to_lead(manager, leader, views);
     if others_can_elect
         && is_unhealthy
         && manager.replica(log.id()).is_some_and(|replica| replica.try_step_down())
@@ -624,37 +626,37 @@ fn hand_over(manager: &ReplicaManager, leader: &LeaderState, views: &[FollowerVi
                 })
         };
         if manager.is_stopping.get() {
-            others_can_elect
-                && view.follower.is_following()
-                && (view.is_replicating || !is_injected(InjectedBug::StopsBeforeEpochMarker))
+            others_can_elect && view.follower.is_following()
         } else {
             view.is_replicating && is_eligible
         }
     };
-    let set_appends = |appends| {
-        leader.status.append_mode.set(appends);
-        leader.partition.notify_status_changed();
-    };
     let is_due = || {
-        members().any(|view| is_successor(&view))
+        (must_replicate || members().any(|view| is_successor(&view)))
             && (now >= leader.not_before.get() || manager.is_stopping.get())
+    };
+    let has_timed_out = |paused_at: Instant| match leader.resigned_at.get() {
+        Some(at) if !manager.is_stopping.get() => now.since(at) >= manager.timeouts.scale(RESIGNATION_TIMEOUT),
+        _ => now.since(paused_at) >= manager.timeouts.scale(APPEND_PAUSE_MAX),
     };
     match leader.handover_since.get() {
         None if !is_due() => leader.preparation.abandon(),
         None if leader.preparation.start(manager, &leader.partition) => {
             leader.handover_since.set(Some(now));
-            set_appends(AppendMode::Paused);
+            let is_leaving = manager.has_stopped_waiting.get();
+            leader.set_append_mode(if is_leaving { AppendMode::Rejecting } else { AppendMode::Paused });
         }
         // A stopping node keeps holding appends, because anything that it accepted now would be stranded.
         Some(since)
-            if now.since(since) >= manager.timeouts.scale(APPEND_PAUSE_MAX)
+            if has_timed_out(since)
                 && (!manager.is_stopping.get()
                     || (is_injected(InjectedBug::StoppingLeaderResumesAppends) && !is_draining(leader))) =>
         {
             leader.handover_since.set(None);
+            leader.resigned_at.set(None);
             leader.preparation.abandon();
             leader.not_before.set(now + HANDOVER_RETRY_DELAY);
-            set_appends(AppendMode::Accepting);
+            leader.set_append_mode(AppendMode::Accepting);
         }
         _ => {}
     }
@@ -664,6 +666,7 @@ fn hand_over(manager: &ReplicaManager, leader: &LeaderState, views: &[FollowerVi
     {
         // Appends may resume before the controller has bumped the epoch.
         leader.status.unreplicated_acks.close();
+        leader.resigned_at.set(leader.resigned_at.get().or(Some(now)));
         manager.request_from_controller(log.id(), LeaderRequest::Resign(epoch));
     }
 }
@@ -687,43 +690,6 @@ fn maybe_elect_self_unclean(manager: &ReplicaManager, leader: &LeaderState, view
             warn!(partition = %log.name(), "a corrupt replica is continuing alone; records are lost");
         }
         manager.request_from_controller(log.id(), LeaderRequest::ElectSelfUnclean(tracker.epoch()));
-    }
-}
-
-/// Hands over all leaderships at shutdown, and waits for the new leaders while the followers make progress.
-pub(crate) async fn hand_over_all(manager: &ReplicaManager) {
-    let (started, mut handovers) = (reactor::now(), Vec::new());
-    let (mut last, mut budget) = (Bound::Unbounded, YieldBudget::every(PARTITIONS_PER_YIELD));
-    loop {
-        let next = manager.replicas.borrow().range((last, Bound::Unbounded)).next().map(|(log, _)| *log);
-        let Some(log) = next else { break };
-        last = Bound::Excluded(log);
-        if let Some(leader) = manager.leader(log) {
-            leader.status.unreplicated_acks.close();
-            check_leader(manager, &leader);
-            handovers.extend(leader.delays_shutdown().then_some(leader));
-        }
-        budget.step().await;
-    }
-    // Handovers complete roughly in this order. Keep waiting for as long as they do.
-    let mut last_progress = reactor::now();
-    for leader in handovers {
-        let (log, mut has_waited) = (leader.partition.log.id(), false);
-        // Stopping would lose acknowledged records, while a supervisor's kill loses nothing more.
-        while manager.drain_progressed_at.get().max(started).elapsed() < SHUTDOWN_REPLICATION_TIMEOUT {
-            let is_done = !leader.is_current()
-                && !manager.leaderless.borrow().contains(&log)
-                && !leader.owes_final_end(manager);
-            if (is_done && has_waited) || is_draining(&leader) || leader.preparation.is_running() {
-                last_progress = reactor::now();
-            }
-            if is_done || last_progress.elapsed() >= manager.timeouts.scale(2 * APPEND_PAUSE_MAX) {
-                break;
-            }
-            reactor::sleep(SHUTDOWN_POLL_INTERVAL).await;
-            has_waited = true;
-        }
-        budget.step().await;
     }
 }
 

@@ -61,6 +61,8 @@ pub(crate) struct LeaderState {
     pub(crate) paused_for_isr_change: Cell<Option<Instant>>,
     /// Since when appends have been held for a leadership handover.
     pub(crate) handover_since: Cell<Option<Instant>>,
+    /// When that handover first requested the end of the leadership.
+    pub(crate) resigned_at: Cell<Option<Instant>>,
     pub(crate) preparation: Preparation,
     pub(crate) started_at: Instant,
     /// The verification before a reassignment makes this the only replica.
@@ -175,6 +177,7 @@ impl FollowerProgress {
 /// Returns the status of a leader that has yet to write its marker.
 pub(crate) fn new_status(manager: &ReplicaManager, replica: &HostedReplica) -> LeaderStatus {
     let min_start_offset = replica.metadata.borrow().0.min_start_offset;
+    let end = replica.partition.log.end_offset();
     LeaderStatus {
         changed_logs: Rc::clone(&manager.grown),
         append_mode: Cell::new(AppendMode::Paused),
@@ -187,6 +190,7 @@ pub(crate) fn new_status(manager: &ReplicaManager, replica: &HostedReplica) -> L
         lowest_in_sync_end: Cell::new(Offset::ZERO),
         receipts_wanted_end: Cell::new(Offset::ZERO),
         early_end: Cell::new(Offset::ZERO),
+        leader_acks_end: Cell::new(if replica.partition.log.high_watermark() < end { end } else { Offset::ZERO }),
         unreplicated_acks: UnreplicatedAcks::new(Rc::clone(&manager.unreplicated)),
         checks_requested: Cell::new(0),
         checks_confirmed: Cell::new(0),
@@ -375,6 +379,7 @@ impl LeaderState {
             commit_target: Cell::new((epoch_start, now)),
             paused_for_isr_change: Cell::new(None),
             handover_since: Cell::new(None),
+            resigned_at: Cell::new(None),
             preparation: Preparation::default(),
             started_at: now,
             verification: Cell::new(Verification::NotNeeded),
@@ -499,6 +504,22 @@ impl LeaderState {
     /// Only their commit ensures that every election quorum has them. Below the minimum ISR, it cannot happen.
     pub(crate) fn awaits_unreplicated_acks(&self) -> bool {
         self.partition.has_unreplicated_acks() && self.status.isr_health.get() != IsrHealth::BelowMinIsr
+    }
+
+    /// Returns whether no other ISR member is known to have all records that were acknowledged without the followers.
+    /// An election without this replica would lose them.
+    pub(crate) fn has_sole_records(&self) -> bool {
+        let tracker = self.tracker.borrow();
+        let members = self.followers.iter().filter(|follower| tracker.isr().contains(follower.log));
+        let copied = members.map(|follower| follower.end.get()).max();
+        copied.is_some_and(|end| {
+            end.max(tracker.known_end()).unwrap_or(Offset::ZERO) < self.status.leader_acks_end.get()
+        })
+    }
+
+    pub(crate) fn set_append_mode(&self, mode: AppendMode) {
+        self.status.append_mode.set(mode);
+        self.partition.notify_status_changed();
     }
 
     /// Returns whether a stopping node waits for this leader. The records that it waits for do not grow meanwhile.

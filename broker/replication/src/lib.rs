@@ -117,6 +117,8 @@ pub struct ReplicaManager {
     /// The last id assigned to a connection, replication session or RPC.
     last_id: Cell<u64>,
     is_stopping: Cell<bool>,
+    /// Whether [`Self::hand_over`] has returned. Appends that a handover would hold are rejected from then on.
+    has_stopped_waiting: Cell<bool>,
     /// When a member of the ISR last synced records of a leader that waits to step down.
     drain_progressed_at: Cell<Instant>,
     /// The replicas of compacted topics.
@@ -159,6 +161,9 @@ struct HostedReplica {
     last_epoch_as_leader: Cell<Option<LeaderEpoch>>,
     /// The last epoch that the replica has finished leading with a known end of the log, and that end.
     final_end: Cell<Option<(LeaderEpoch, Offset)>>,
+    /// Whether the replica's last leadership ended with [records that only it had](LeaderState::has_sole_records).
+    /// The election of another leader resets this, except during a shutdown, which reports it.
+    had_sole_records: Cell<bool>,
     /// Since when the partition has been known to have no leader.
     leaderless_since: Cell<Option<Instant>>,
     /// When the replica last stepped down as an unhealthy leader, and the backoff before it may do so again.
@@ -256,6 +261,7 @@ impl ReplicaManager {
             election_wakeup: Notify::new(),
             last_id: Cell::new(0),
             is_stopping: Cell::new(false),
+            has_stopped_waiting: Cell::new(false),
             compacted: RefCell::default(),
             throttled_until: Cell::new(reactor::now()),
             trusted_until: Cell::new(reactor::now()),
@@ -475,6 +481,7 @@ impl ReplicaManager {
             session: Cell::new(None),
             last_epoch_as_leader: Cell::new(None),
             final_end: Cell::new(None),
+            had_sole_records: Cell::new(false),
             leaderless_since: Cell::new(None),
             last_step_down: Cell::new(None),
             cleaned: Cell::default(),
@@ -490,6 +497,9 @@ impl ReplicaManager {
         let (partition, metadata) = (&replica.partition, &replica.metadata.borrow().0);
         let log = partition.log.id();
         self.drop_stale_leadership(replica);
+        if metadata.leader.is_some_and(|leader| leader != log) && !self.is_stopping.get() {
+            replica.had_sole_records.set(false);
+        }
         let Leadership { role, epoch } = partition.leadership();
         let leaderless_since = replica.leaderless_since.replace(
             metadata.leader.is_none().then(|| replica.leaderless_since.get().unwrap_or_else(reactor::now)),
@@ -545,17 +555,6 @@ impl ReplicaManager {
         }
     }
 
-    /// Hands this shard's leaderships over to caught-up replicas at shutdown, as far as that is possible in a
-    /// short time.
-    pub async fn hand_over(&self) {
-        self.is_stopping.set(true);
-        isr_maintenance::hand_over_all(self).await;
-        let bytes = self.unreplicated.bytes();
-        if bytes > 0 {
-            tracing::warn!(bytes, "stopping before all confirmed messages were replicated");
-        }
-    }
-
     /// Returns whether [`Self::hand_over`] was called.
     pub fn is_stopping(&self) -> bool {
         self.is_stopping.get()
@@ -566,6 +565,7 @@ impl ReplicaManager {
         let Some(leader) = replica.leader.borrow_mut().take_if(|leader| !leader.is_current()) else { return };
         let (epoch, end) = (leader.tracker.borrow().epoch(), leader.tracker.borrow().known_end());
         replica.final_end.set(end.map(|end| (epoch, end)));
+        replica.had_sole_records.set(leader.has_sole_records());
         self.disconnect_leader(&leader);
     }
 

@@ -25,8 +25,15 @@ pub const METADATA_LEASE_DURATION: Duration = Duration::from_secs(3);
 /// A node that has had no controller for this long considers itself isolated from the nodes that it cannot
 /// reach.
 pub const ISOLATION_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a node that is shutting down waits for a follower to sync more of the records that only it has.
-/// Containers are killed after ten seconds.
+/// How long a stopping node waits without progress while acknowledged records exist only on it. It is shorter than
+/// the time that the systemd unit allows, so that the node can report its result.
+pub const SHUTDOWN_SOLE_RECORDS_TIMEOUT: Duration = Duration::from_secs(60);
+/// After how long it logs that it is waiting for that.
+pub const SHUTDOWN_NOTICE_DELAY: Duration = Duration::from_secs(2);
+/// How long a stopping node waits for the preparation of a handover, whose steps have shorter timeouts.
+pub const SHUTDOWN_PREPARATION_TIMEOUT: Duration = Duration::from_secs(12);
+/// How long a stopping node waits without progress for a follower to catch up, or for the controller to end a
+/// leadership. Containers are killed after ten seconds.
 pub const SHUTDOWN_REPLICATION_TIMEOUT: Duration = Duration::from_secs(7);
 /// How often the replicas of compacted partitions report their compaction progress, if it has changed.
 pub const COMPACTION_REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -75,6 +82,8 @@ pub const WRITE_FAILURE_TIMEOUT: Duration = Duration::from_secs(5);
 pub const WRITEBACK_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a follower's report of a write fault is valid. It is repeated every [`COMPACTION_REPORT_INTERVAL`].
 pub const WRITE_FAULT_REPORT_TTL: Duration = Duration::from_secs(3);
+/// How long a leader that has resigned for a handover keeps holding appends while it waits for the controller.
+pub const RESIGNATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay before a leader retries a handover that timed out.
 pub const HANDOVER_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// How long a leader that stepped down because it is unhealthy abstains from the election.

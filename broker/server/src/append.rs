@@ -14,6 +14,7 @@
 
 pub mod call;
 mod errors;
+pub mod forward;
 mod in_flight;
 mod in_order;
 pub mod local;
@@ -58,6 +59,7 @@ use crate::transactions::verification::TxnVerification;
 use crate::{limits, throttle};
 use call::{AppendCall, ProduceCall};
 pub use errors::PartitionError;
+use forward::{Forwarding, Forwards};
 use in_flight::{InFlight, RemoteCall};
 use in_order::BatchSource;
 pub use in_order::is_async;
@@ -85,6 +87,8 @@ pub struct AppendRequest {
     pub version: i16,
     /// The verification of the batches that belong to a transaction.
     pub verified: TxnVerification,
+    /// Set if batches for partitions that are out of reach are [forwarded](forward) instead of being rejected.
+    pub forwarding: Option<Forwarding>,
     /// When the last byte of the request arrived.
     pub arrived: Instant,
     /// The size of the frame that the batches and topic names are slices of.
@@ -134,7 +138,9 @@ pub async fn append<B: ExactSizeIterator<Item = (i32, Option<Bytes>)>>(
     topics: impl ExactSizeIterator<Item = (TopicKey, B)>,
     request: &AppendRequest,
 ) -> Pending {
-    let mut staging = Staging::new(context, caller, permit, request);
+    let oversize_policy = OversizePolicy::for_client(caller.session.software);
+    let mut staging =
+        Staging::new(context, (caller.key, caller.peer.connection), oversize_policy, permit, request);
     let mut staged = Vec::with_capacity(topics.len());
     let is_large = request.frame_bytes > limits::PARKED_UNCHARGED_BYTES;
     let mut retained_bytes = topics.len() * size_of::<TopicSlots>();
@@ -145,11 +151,21 @@ pub async fn append<B: ExactSizeIterator<Item = (i32, Option<Bytes>)>>(
         for (index, records) in batches {
             let requested = PartitionAccess { topic: topic.to_ref(), index, operation: Operation::Write };
             let target = route::resolve(context, caller.session, requested, request.reach);
-            if let (Ok(target), Some(records)) = (&target, &records) {
-                caller.peer.written_topics.insert(target.id.topic);
+            let mut id = target.as_ref().ok().map(|target| target.id);
+            let mut forwarded = None;
+            if let Some(forwards) = &mut staging.forwards {
+                id = forward::partition_of(context, caller, requested, &target);
+                forwards.is_misdirected = target.is_err();
+                forwarded = id.zip(records.clone());
+            }
+            if let (Some(id), Some(records)) = (id, &records) {
+                caller.peer.written_topics.insert(id.topic);
                 charges.add(context, Subject::Topic(requested.topic), records.len());
             }
             let slot = staging.stage(requested, target, records, request.version).await;
+            if let Some(forwards) = &mut staging.forwards {
+                forwards.note((staged.len(), slots.len()), forwarded, &slot);
+            }
             retained_bytes += size_of::<(i32, Slot)>() + slot.retained_bytes();
             slots.push((index, slot));
             staging.validation.abandon_if_over_budget(|| permit.blocks_others());
@@ -165,6 +181,10 @@ pub async fn append<B: ExactSizeIterator<Item = (i32, Option<Bytes>)>>(
         yield_budget.step().await;
     }
     staging.send_remote().await;
+    if let Some(forwards) = staging.forwards.take() {
+        // Boxed to keep the future of every connection small.
+        Box::pin(forwards.run(context, caller.key, request, &mut staged)).await;
+    }
     let throttle = throttle::charge(context, Quota::ProducerByteRate, caller, request.quota_bytes).await;
     let throttle = throttle.max(charges.apply(context).await);
     let throttle = throttle.max(throttle::charge_cpu_time(context, caller).await);
@@ -225,24 +245,26 @@ struct Staging<'a> {
     is_awaited: bool,
     validation: ValidationBudget<'a>,
     verified: &'a TxnVerification,
+    /// Set if the request's misdirected batches are forwarded.
+    forwards: Option<Box<Forwards>>,
 }
 
 impl<'a> Staging<'a> {
     fn new(
         context: &'a Rc<Context>,
-        caller: &Caller<'_>,
+        (client_key, connection): (ClientKey, u64),
+        oversize_policy: OversizePolicy,
         permit: &RequestPermit,
         request: &'a AppendRequest,
     ) -> Self {
-        let client_key = caller.key;
         let validation =
             context.shard.validation_limiter.budget_for(client_key, request.frame_bytes, request.arrived);
         Staging {
             context,
             acks: request.acks,
             client_key,
-            connection: caller.peer.connection,
-            oversize_policy: OversizePolicy::for_client(caller.session.software),
+            connection,
+            oversize_policy,
             weight: permit.weight,
             producer_rate: permit.producer_rate.clone(),
             remote: Vec::new(),
@@ -255,6 +277,7 @@ impl<'a> Staging<'a> {
             lookups_left: limits::REJECTION_LOOKUPS_MAX,
             is_awaited: permit.has_working_memory() || request.frame_bytes > limits::FRAME_LARGE_BYTES,
             verified: &request.verified,
+            forwards: (request.forwarding.is_some() && request.acks.is_some()).then(Box::default),
             validation,
         }
     }
@@ -361,7 +384,8 @@ impl<'a> Staging<'a> {
             return Slot::Done(Err(NAMESPACE_FULL.into()));
         }
         if let Err(code) = self.verified.check(&prepared.header, target.id) {
-            return Slot::failed(code.into());
+            let slot = Slot::failed(code.into());
+            return if code == forward::UNVERIFIED { self.misdirected(slot) } else { slot };
         }
         let owner = if self.context.shard.has_moved(target.id, self.move_stamp) {
             // Boxed to keep the future of every connection small.
@@ -369,7 +393,7 @@ impl<'a> Staging<'a> {
         } else {
             Some(target.shard)
         };
-        let Some(owner) = owner else { return Slot::failed(ErrorCode::NotLeaderOrFollower.into()) };
+        let Some(owner) = owner else { return self.misdirected(Slot::failed(ErrorCode::NotLeaderOrFollower.into())) };
         if owner != self.context.shard.index {
             let slot = self.defer(owner, (target.id, prepared), growth);
             if self.remote_bytes >= limits::PRODUCE_CALL_BYTES {
@@ -379,7 +403,7 @@ impl<'a> Staging<'a> {
         }
         let stream = ProduceStream::by_id(target.id, (self.context.shard.index, self.connection));
         let Some(partition) = self.context.shard.partition(target.id) else {
-            return Slot::failed(ErrorCode::NotLeaderOrFollower.into());
+            return self.misdirected(Slot::failed(ErrorCode::NotLeaderOrFollower.into()));
         };
         let (client_key, oversize_policy, weight) = (self.client_key, self.oversize_policy, self.weight);
         let source = BatchSource { stream, has_evicted: false, oversize_policy, client_key, weight, acks };
@@ -388,11 +412,22 @@ impl<'a> Staging<'a> {
                 record_produce_metrics(self.context, &partition, &prepared, appended);
                 Slot::Local { partition, appended }
             }
+            Err(error) if forward::is_misdirected(&partition, &error) => {
+                self.misdirected(Slot::append_failed(&AppendFailure::new(&partition, error)))
+            }
             Err(error) => {
                 let error = partition.resolve_error(error, &mut self.checks_left).await;
                 Slot::append_failed(&AppendFailure::new(&partition, error))
             }
         }
+    }
+
+    /// Notes that the current batch was not staged because a leader or coordinator has moved, and returns `slot`.
+    fn misdirected(&mut self, slot: Slot) -> Slot {
+        if let Some(forwards) = &mut self.forwards {
+            forwards.is_misdirected = true;
+        }
+        slot
     }
 
     /// Waits for a partition's handover, and returns its owner. Before that, sends the queued remote batches, for
@@ -467,6 +502,11 @@ impl<'a> Staging<'a> {
             let growth = (!growth.is_empty()).then(|| hold_until_staged(growth));
             let (durable_tx, durable_rx) =
                 self.context.replica_manager.is_some().then(oneshot::channel).unzip();
+            let misdirected_tx = self.forwards.as_mut().map(|forwards| {
+                let (misdirected_tx, misdirected_rx) = oneshot::channel();
+                forwards.calls.push(misdirected_rx);
+                misdirected_tx
+            });
             let (connection, oversize_policy) = (self.connection, self.oversize_policy);
             let (client_key, weight) = (self.client_key, self.weight);
             let (source_shard, has_evicted) =
@@ -484,6 +524,7 @@ impl<'a> Staging<'a> {
                 acks,
                 result_tx,
                 growth,
+                misdirected_tx,
                 durable_tx,
             };
             // If the shard has stopped, the call is dropped and the receiver reports the cancellation.

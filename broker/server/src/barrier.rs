@@ -20,6 +20,12 @@ pub enum ShutdownStep {
     StopForwards,
     /// The queues have removed this node from their rosters.
     LeaveRosters,
+    /// The leaderships have been handed over, as far as that was possible.
+    HandOver,
+    /// The listeners are closed.
+    CloseListeners,
+    /// The producers whose batches are forwarded have disconnected.
+    DismissProducers,
     /// All remaining requests have completed.
     FinishRequests,
 }

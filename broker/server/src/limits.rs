@@ -140,6 +140,14 @@ pub const REMOTE_EVICTION_INTERVAL: Duration = Duration::from_millis(100);
 pub const SHUTDOWN_UNREAD_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long shutdown waits for authentications in progress. TLS and SCRAM take six round trips.
 pub const SHUTDOWN_AUTH_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a shutdown waits for the producers whose batches are forwarded to close their connections.
+pub const SHUTDOWN_DISMISSAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a shard holds its responses to those producers while another node closes their connections.
+pub const RESPONSE_HOLD_TIME: Duration = Duration::from_millis(500);
+/// How many batches of one Produce request are forwarded at a time.
+pub const FORWARDS_IN_FLIGHT_MAX: usize = 64;
+/// The interval at which a forwarded batch looks for its partition's leader.
+pub const FORWARD_RETRY_DELAY: Duration = Duration::from_millis(10);
 /// The number of entries in a fetch's per-partition lists that are created or dropped between yields.
 pub const FETCH_ENTRIES_PER_YIELD: usize = 512;
 /// The longest that a connection to the inter-node listener waits because of `max.connection.creation.rate`.

@@ -170,10 +170,27 @@ pub struct Peer {
     pub(crate) login: Cell<Option<Login>>,
     /// Whether the client appears to be a producer, judging by its requests so far.
     pub is_producer: Cell<bool>,
+    /// Whether the client's batches are [forwarded](crate::append::forward) instead of being redirected.
+    pub forwarding: Cell<ForwardingState>,
     /// The current session. Each request takes a copy when it arrives.
     pub session: RefCell<Session>,
     /// The subscriptions that the next fetch may reuse.
     pub(crate) subscriptions: KeptSubscriptions,
+}
+
+/// The states of a connection with regard to [forwarding](crate::append::forward).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ForwardingState {
+    /// The client has not shown yet whether it needs forwarding.
+    Undecided,
+    /// The client follows redirects.
+    Needless,
+    /// The client's batches are forwarded.
+    Enabled,
+    /// The shard is stopping, and closes its sending side behind the outstanding responses.
+    Dismissed,
+    /// It has done so. Further requests are served without a response.
+    HalfClosed,
 }
 
 impl Peer {

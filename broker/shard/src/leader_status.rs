@@ -51,6 +51,9 @@ pub struct LeaderStatus {
     pub receipts_wanted_end: Cell<Offset>,
     /// The offset below which enough replicas hold the records for an early acknowledgement.
     pub early_end: Cell<Offset>,
+    /// The end of the last batch whose acknowledgement does not wait for the followers, as with `acks=1`. It starts at
+    /// the end of the log if that is uncommitted, because an earlier leader may have acknowledged it.
+    pub leader_acks_end: Cell<Offset>,
     /// The batches that are acknowledged without the followers.
     pub unreplicated_acks: UnreplicatedAcks,
     /// The number of leadership checks requested so far. A check confirms that no other leader has been

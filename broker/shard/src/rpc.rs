@@ -14,7 +14,7 @@ use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::queues::{PartitionKey, QueueRequest, QueueResponse};
-use crate::transactions::{MarkerRequest, MarkerResult, Stamp, VerifyRequest};
+use crate::transactions::{MarkerRequest, MarkerResult, Stamp, TxnContext, VerifyRequest};
 
 /// A request from one shard to another, which may be on a different node.
 #[derive(Archive, Serialize, Deserialize, Debug)]
@@ -30,6 +30,8 @@ pub enum ShardRequest {
     Service(ServiceId, Bytes),
     Backlogs(BacklogRequest),
     FanOut(Box<FanOutRequest>),
+    Forward(Box<ForwardRequest>),
+    Hold(HoldRequest),
 }
 
 /// The response to a [`ShardRequest`].
@@ -53,6 +55,8 @@ pub enum ShardResponse {
     Backlogs(Box<ReportMessage>),
     /// The archive of each shard's response, in the order of the request. It is empty if there is none.
     FanOut(Vec<Bytes>),
+    Forwarded(Box<ForwardResponse>),
+    Held(()),
 }
 
 /// Identifies the layer of the broker that serves a request.
@@ -114,6 +118,36 @@ pub struct TransferRequest {
     pub batch: Bytes,
 }
 
+/// Appends a Kafka producer's batch that has reached another node or shard than its leader.
+#[derive(Archive, Serialize, Deserialize, Debug)]
+pub struct ForwardRequest {
+    pub target: PartitionKey,
+    /// The batch as the client sent it.
+    pub batch: Bytes,
+    /// The version of the Produce request.
+    pub version: i16,
+    /// Whether the request has `acks=all`.
+    pub waits_for_followers: bool,
+    /// The client to charge, encoded by [`reactor::resource::ClientKey::to_bits`].
+    pub client_key: u32,
+    /// The transaction that the batch belongs to.
+    pub transaction: Option<TxnContext>,
+}
+
+/// The result of a [`ForwardRequest`].
+#[derive(Archive, Serialize, Deserialize, Debug)]
+pub enum ForwardResponse {
+    /// The batch was not staged, because the receiver does not lead the partition.
+    Misdirected,
+    /// The Kafka error code for the client.
+    Failed(i16),
+    Appended { base_offset: i64, append_time_ms: i64, log_start_offset: i64 },
+}
+
+/// Briefly holds the responses to producers whose batches are forwarded, while the sender closes their connections.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy)]
+pub struct HoldRequest;
+
 /// An administrative operation as the JSON array `[name, body]`. The response is `[0, body]` or
 /// `[error code, message]`.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
@@ -124,6 +158,7 @@ impl ShardRequest {
     pub fn batch_bytes(&self) -> usize {
         match self {
             Self::Transfer(request) => request.batch.len(),
+            Self::Forward(request) => request.batch.len(),
             Self::Operation(OperationRequest(bytes)) | Self::Service(_, bytes) => bytes.len(),
             Self::FanOut(request) => request.calls.iter().map(|(_, archive)| archive.len()).sum(),
             _ => 0,

@@ -1,6 +1,8 @@
 //! Tests graceful shutdown on SIGTERM under load: the broker completes the requests that it has read, reads
 //! no more, exits promptly and loses nothing.
 
+mod cluster;
+
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

@@ -196,10 +196,10 @@ spec:
                   - -c
                   - |
                     dns_failures=0
-                    while corelane cluster may-stop "$CORELANE_NODE_ID"
+                    while corelane cluster may-stop "$CORELANE_NODE_ID" --ignore-permanent
                     {{- /* Pods with access=open have no login port. */}}
                     {{- if eq $access "migrating" }} ||
-                      env -u CORELANE_SASL_USER -u CORELANE_SASL_PASSWORD_FILE corelane cluster may-stop "$CORELANE_NODE_ID" -s localhost:9092
+                      env -u CORELANE_SASL_USER -u CORELANE_SASL_PASSWORD_FILE corelane cluster may-stop "$CORELANE_NODE_ID" --ignore-permanent -s localhost:9092
                     {{- end }}; [ $? = 1 ] && [ $dns_failures -lt 5 ]; do
                       if getent hosts {{ $domain }}; then dns_failures=0; else dns_failures=`expr $dns_failures + 1`; fi
                       sleep 2

@@ -590,6 +590,7 @@ impl QuorumDriver {
         };
         ControllerState {
             upgrade_version: self.registrations.members().map(settled_version).min().flatten(),
+            left: silent.iter().filter_map(|node| Some((*node, *self.left.get(node)?))).collect(),
             to_fence: silent,
             long_down,
             voters: self.timed.raft.voters().members().iter().map(|voter| voter.node).collect(),
@@ -683,6 +684,7 @@ impl QuorumDriver {
                             .peer_progress
                             .get(&registration.node)
                             .is_some_and(|(at, _)| at.elapsed() < self.timeouts.session),
+                    is_down: self.down.contains(&registration.node),
                     left_incarnation: self.left.get(&registration.node).copied(),
                     supported_version: self.links.version_of(registration.node).map(|(version, _)| version),
                 })

@@ -166,6 +166,8 @@ pub struct NodeStatus {
     pub recently_heard: bool,
     /// The last process of the node that has announced [`PeerMessage::Left`].
     pub left_incarnation: Option<u64>,
+    /// Whether the node refuses connections, which means that its process is not running.
+    pub is_down: bool,
 }
 
 /// State that only the active controller has.
@@ -173,6 +175,8 @@ pub struct NodeStatus {
 pub struct ControllerState {
     /// The unresponsive nodes that should be fenced.
     pub to_fence: Vec<NodeId>,
+    /// Those of them that have announced an orderly stop, each with the process that did.
+    pub left: Vec<(NodeId, u64)>,
     /// The nodes that have been down long enough to be replaced.
     pub long_down: Vec<NodeId>,
     pub voters: Vec<NodeId>,

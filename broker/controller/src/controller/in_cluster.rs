@@ -325,7 +325,12 @@ impl ClusterController {
             .flat_map(|controller_state| &controller_state.to_fence)
             .filter(|node| image.is_live(**node))
         {
-            warn!(%node, "fencing an unresponsive node");
+            let process = image.incarnation_of(*node).map(|incarnation| (*node, incarnation));
+            if controller_state.zip(process).is_some_and(|(state, process)| state.left.contains(&process)) {
+                tracing::info!(%node, "fencing a node that has shut down");
+            } else {
+                warn!(%node, "fencing an unresponsive node");
+            }
             round.accept_internal(vec![Record::Liveness { node: node.0, is_live: false }]);
         }
         round.accept_internal(Vec::from_iter(self.state.registrar.address_update(&round.image)));

@@ -40,6 +40,8 @@ pub struct AppendCall {
     pub(super) result_tx: oneshot::Sender<Vec<AppendResult>>,
     /// Dropped once the batches are staged, which releases the growth budget of recompressed batches.
     pub(super) growth: Option<oneshot::Sender<()>>,
+    /// Receives the indexes of the misdirected batches once the others are staged, if the sender forwards them.
+    pub(super) misdirected_tx: Option<oneshot::Sender<Vec<usize>>>,
     /// Dropped once all batches are durable locally. Set only in a cluster, where the results may also wait
     /// for followers.
     pub(super) durable_tx: Option<oneshot::Sender<()>>,

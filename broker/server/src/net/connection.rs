@@ -17,7 +17,7 @@ use crate::net::outgoing::OutgoingFrame;
 use crate::net::protocol::Protocol;
 use crate::net::unread::UnreadResponses;
 use crate::net::{handshake, send};
-use crate::peer::Peer;
+use crate::peer::{ForwardingState, Peer};
 use crate::read::positions::FetchPositions;
 
 /// A connection as its protocol sees it. A protocol that reads and writes on separate tasks gives each a
@@ -71,9 +71,14 @@ impl Connection {
         frames: &mut Vec<OutgoingFrame>,
         release_queued: impl Fn() -> usize,
     ) -> io::Result<()> {
+        if self.peer().forwarding.get() == ForwardingState::HalfClosed {
+            frames.clear();
+            return Ok(());
+        }
         self.activity.set_sending(true);
         let sent = send::send_all(self, frames, release_queued).await;
         self.activity.set_sending(false);
+        self.activity.half_close_if_due();
         self.context.shard.metrics.sent_bytes.add(sent?);
         Ok(())
     }

@@ -8,14 +8,14 @@ use broker_metrics::activity::NodeReport;
 use broker_metrics::attention::ReportMessage;
 use broker_shard::queues::{QueueRequest, QueueResponse};
 use broker_shard::rpc::{
-    BacklogRequest, LagRequest, NodeReportRequest, OperationRequest, ServiceId, ShardRequest, ShardResponse,
+    BacklogRequest, ForwardRequest, ForwardResponse, HoldRequest, LagRequest, NodeReportRequest, OperationRequest, ServiceId, ShardRequest, ShardResponse,
     TransferRequest, Unconsumed,
 };
 use broker_shard::transactions::{MarkerRequest, MarkerResult, Stamp, VerifyRequest};
 use bytes::Bytes;
 
 use super::service::{Request, Service, Serving};
-use crate::append::transfer;
+use crate::append::{forward, transfer};
 use crate::context::Context;
 use crate::limits::RPC_METADATA_TIMEOUT;
 use crate::transactions::{markers, verification};
@@ -33,6 +33,8 @@ crate::rpc_requests! { CoreService:
     ShardRequest::Transfer(TransferRequest) => ShardResponse::Transferred(Result<(), i16>),
     ShardRequest::Operation(OperationRequest) => ShardResponse::Operation(Bytes),
     ShardRequest::Backlogs(BacklogRequest) => ShardResponse::Backlogs(Box<ReportMessage>),
+    ShardRequest::Forward(ForwardRequest) => ShardResponse::Forwarded(Box<ForwardResponse>),
+    ShardRequest::Hold(HoldRequest) => ShardResponse::Held(()),
 }
 
 // The response is unboxed, so that callers can match on it.
@@ -81,6 +83,13 @@ impl Service for CoreService {
             ShardRequest::Transfer(request) => Box::pin(async move {
                 Some(ShardResponse::Transferred(transfer::serve(&context, *request).await.map_err(i16::from)))
             }),
+            ShardRequest::Forward(request) => Box::pin(async move {
+                Some(ShardResponse::Forwarded(Box::new(forward::serve(&context, *request).await?)))
+            }),
+            ShardRequest::Hold(HoldRequest) => {
+                context.connections.hold_responses();
+                Box::pin(ready(Some(ShardResponse::Held(()))))
+            }
             ShardRequest::Operation(request) => Box::pin(async move {
                 Some(ShardResponse::Operation(operations::serve_peer(context, request).await?))
             }),

@@ -79,17 +79,7 @@ impl TxnVerification {
             let verified = context.on_shard(shard, move |owner| async move {
                 verify_partitions(&owner, txn, partitions).await
             });
-            Some(match verified.await.ok()?.err()? {
-                ErrorCode::TransactionAbortable if version < ABORTABLE_MIN_VERSION => {
-                    ErrorCode::InvalidTxnState
-                }
-                code @ ErrorCode::ConcurrentTransactions if version >= TXN_V2_MIN_VERSION => code,
-                // Only this error makes clients refresh their metadata.
-                code if code.is_retriable() && context.is_isolated() => ErrorCode::NotLeaderOrFollower,
-                // All clients retry the batch on this error.
-                code if code.is_retriable() => ErrorCode::NotEnoughReplicas,
-                code => code,
-            })
+            Some(client_error(context, verified.await.ok()?.err()?, version))
         };
         let mut rejected = BTreeMap::new();
         while !by_shard.is_empty() {
@@ -112,6 +102,17 @@ impl TxnVerification {
         Self { writer: Some(writer), rejected }
     }
 
+    /// Returns the verification of a single partition for a forwarded batch, which uses version 1 of the protocol.
+    pub(crate) fn of_partition(
+        context: &Context,
+        writer: TxnProducer,
+        id: PartitionId,
+        result: Result<(), ErrorCode>,
+    ) -> Self {
+        let rejected = result.err().map(|code| (id, client_error(context, code, ABORTABLE_MIN_VERSION - 1)));
+        Self { writer: Some(writer), rejected: rejected.into_iter().collect() }
+    }
+
     /// Checks a batch against the verification result.
     ///
     /// Call this only after the CRC check: these errors are fatal to a client, while a corrupt batch only
@@ -130,6 +131,19 @@ impl TxnVerification {
             return Err(ErrorCode::InvalidProducerIdMapping);
         }
         self.rejected.get(&partition).map_or(Ok(()), |code| Err(*code))
+    }
+}
+
+/// Converts the error of a verification for a Produce request with `version`.
+fn client_error(context: &Context, code: ErrorCode, version: i16) -> ErrorCode {
+    match code {
+        ErrorCode::TransactionAbortable if version < ABORTABLE_MIN_VERSION => ErrorCode::InvalidTxnState,
+        ErrorCode::ConcurrentTransactions if version >= TXN_V2_MIN_VERSION => code,
+        // Only this error makes clients refresh their metadata.
+        _ if code.is_retriable() && context.is_isolated() => ErrorCode::NotLeaderOrFollower,
+        // All clients retry the batch on this error.
+        _ if code.is_retriable() => ErrorCode::NotEnoughReplicas,
+        _ => code,
     }
 }
 

@@ -20,9 +20,17 @@ impl Partition {
             && end > self.log.high_watermark()
             && self.status_is(|status| status.unreplicated_acks.try_add(end, bytes, reactor::now()));
         if is_added {
+            self.record_leader_ack(end);
             self.expect_visible(end, UNREPLICATED_AGE_MAX);
         }
         is_added.then(|| appended.with_leader_acks())
+    }
+
+    /// Records that the batch that ends at `end` is acknowledged without the followers.
+    pub(super) fn record_leader_ack(&self, end: Offset) {
+        if let Some(status) = self.leader_status.borrow().as_deref() {
+            status.leader_acks_end.set(status.leader_acks_end.get().max(end));
+        }
     }
 
     /// Returns whether a batch that has passed [`Self::try_ack_unreplicated`] is not committed yet.

@@ -289,7 +289,8 @@ impl Broker {
         is_ready
     }
 
-    fn await_exit(&mut self) -> ExitStatus {
+    /// Waits for the process to exit.
+    pub fn await_exit(&mut self) -> ExitStatus {
         await_exit(&mut self.take_child().0, SHUTDOWN_TIMEOUT).expect("the broker did not exit in time")
     }
 

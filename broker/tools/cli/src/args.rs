@@ -406,6 +406,9 @@ pub enum ClusterCommand {
     MayStop {
         /// Node ID
         node: i32,
+        /// Ignore what waiting cannot change, such as a topic with one replica
+        #[arg(long)]
+        ignore_permanent: bool,
     },
     /// Wait until all nodes are up, all replicas are in sync and no reassignments are in progress
     Wait {

@@ -175,6 +175,8 @@ fn load_certificates(args: &HttpArgs) -> Result<Certificates, CliError> {
 /// Returns a flag that the first signal sets. A second signal ends the process. No other thread may exist yet.
 fn watch_signals() -> Result<watch::Receiver<bool>, CliError> {
     signal::block()?;
+    // Nothing waits for SIGHUP, which is thereby ignored, as in the broker.
+    signal::block_hangup()?;
     let (sender, receiver) = watch::channel(false);
     std::thread::spawn(move || {
         let _ = signal::wait();

@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use broker_metadata::session::ClientSoftware;
+use broker_server::peer::ForwardingState;
 use wire::kafka::api_versions::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse, CORELANE_CLIENT_NAME};
 use wire::kafka::error_code::ErrorCode;
 
@@ -10,6 +11,9 @@ use super::cluster::features;
 use super::response::{Response, respond};
 use super::table;
 use super::{Context, IncomingRequest, RequestError};
+
+/// The version that KafkaJS sends on its first connection. It sends no `ApiVersions` request on the others.
+const KAFKAJS_VERSION: i16 = 2;
 
 /// Handles an `ApiVersions` request.
 pub async fn handle(
@@ -20,6 +24,9 @@ pub async fn handle(
     if request.header.api_version >= 3 && !is_valid_software(&body) {
         let error_code = ErrorCode::InvalidRequest.code();
         return respond(request, &ApiVersionsResponse { error_code, ..Default::default() });
+    }
+    if request.header.api_version != KAFKAJS_VERSION {
+        request.peer.forwarding.set(ForwardingState::Needless);
     }
     request.peer.session.borrow_mut().software = ClientSoftware::from_name(&body.client_software_name);
     let body = ApiVersionsResponse {

@@ -394,7 +394,7 @@ fn moves_between_shards_under_load_lose_and_repeat_no_message() {
 }
 
 /// Makes another replica the preferred leader, and waits until it leads.
-async fn move_leader(topic: &'static str) {
+pub(super) async fn move_leader(topic: &'static str) {
     let (old, image) = (leader(topic), inspect::newest_image().unwrap());
     let broker =
         |step| image.first_broker(inspect::node_at(&image, super::address((old + step) % 3)).unwrap());

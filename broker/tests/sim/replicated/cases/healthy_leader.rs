@@ -1,14 +1,18 @@
 //! Tests that records written with `acks=1` to a healthy leader survive, whatever happens to a follower that
 //! the leader needs.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use broker_node::start::simulated::shards;
 use broker_replication::limits::FOLLOWER_STARTUP_GRACE_PERIOD;
+use broker_shard::limits::APPEND_PAUSE_MAX;
+use broker_shard::partition::{Partition, Role};
 use futures_util::future::join;
 use reactor::injected_bugs::InjectedBug;
 use reactor::sleep;
 
+use super::async_replication::move_leader;
 use super::slow_follower::delay_disk;
 use super::{
     BatchBuilder, Codec, ErrorCode, Link, NewRecord, ProduceRequest, SECOND, TOPIC, TestCluster, address,
@@ -201,6 +205,60 @@ fn records_survive_leader_stop_under_load_with_lagging_follower() {
         })
     };
     assert_eq!([None, Some(InjectedBug::StoppingLeaderResumesAppends)].map(keeps_records), [true, false]);
+}
+
+#[test]
+fn records_survive_leader_stop_while_both_followers_stall() {
+    // In the second case, the leader has tried to step down before it is stopped.
+    for stop_delay in [Duration::ZERO, 6 * SECOND] {
+        run_case(None, &[], async move |cluster| {
+            let old = leader();
+            let followers = [1, 2].map(|step| (old + step) % 3);
+            assert_eq!(produce(&mut client_for(old), 0).await, ErrorCode::None);
+            cluster.apply(move |sim, machines| followers.iter().for_each(|it| sim.pause(machines[*it]))).await;
+            let (mut client, mut accepted) = (client_for(old), 0);
+            while accepted < 40 && send(&mut client, &large_request()).await == ErrorCode::None {
+                accepted += 1;
+            }
+            assert!(accepted > 0);
+            sleep(stop_delay).await;
+            let resume = async {
+                sleep(15 * SECOND).await;
+                cluster.apply(move |sim, machines| followers.iter().for_each(|it| sim.resume(machines[*it]))).await;
+            };
+            join(cluster.stop(old), resume).await;
+            sleep(5 * SECOND).await;
+            assert!(are_committed(accepted), "with a stop after {stop_delay:?}");
+        });
+    }
+}
+
+/// Resuming would also resume the forwards and deliveries that the successor then repeats.
+#[test]
+fn leader_that_has_resigned_holds_appends_until_a_slow_controller_acts() {
+    run_case(None, &[], async |cluster| {
+        assert_eq!(produce(&mut client_for(leader()), 0).await, ErrorCode::None);
+        sleep(SECOND).await;
+        // A metadata change takes at least one round trip.
+        let (node, slow) = (leader(), Link::Slow(SECOND * 7 / 20));
+        for other in [1, 2].map(|step| (node + step) % 3) {
+            cluster.apply(move |sim, machines| sim.set_links(machines[node], machines[other], slow)).await;
+        }
+        let observe = async {
+            let is_leader = |replica: &Rc<Partition>| replica.leadership().role == Role::Leader;
+            let old = inspect::replicas(TOPIC).into_iter().find(is_leader).unwrap();
+            let mut paused_at = None;
+            while is_leader(&old) {
+                assert!(old.appends_paused() || paused_at.is_none(), "appends have resumed");
+                paused_at = paused_at.or(old.appends_paused().then(reactor::now));
+                sleep(SECOND / 100).await;
+            }
+            // The pause has outlasted the time that a follower gets to catch up.
+            let (pause, limit) = (paused_at.unwrap().elapsed(), shards()[0].disk_timeout(APPEND_PAUSE_MAX));
+            assert!(pause > limit + SECOND / 8, "{pause:?} with a limit of {limit:?}");
+        };
+        join(observe, move_leader(TOPIC)).await;
+    });
 }
 
 /// The padded frames of the quorum connections pass, so only replication stalls and no node is fenced.

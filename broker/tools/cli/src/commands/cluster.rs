@@ -36,13 +36,16 @@ pub(crate) fn run(command: &ClusterCommand) -> Result<(), CliError> {
     let server = client_settings::server();
     let message = match command {
         ClusterCommand::Status { nodes, node } => return nodes::cluster_status(*nodes, *node),
-        ClusterCommand::MayStop { node } => {
+        ClusterCommand::MayStop { node, ignore_permanent } => {
             let state = ClusterState::fetch(server)?;
             state.check_node(*node)?;
-            if let Some(reason) = state.stop_blocker(*node) {
+            if let Some(reason) = state.stop_blocker(*node, *ignore_permanent) {
                 return Err(CliError::Failed(format!("node {node} cannot be stopped safely: {reason}")));
             }
-            format!("node {node} can be stopped safely")
+            match state.stop_blocker(*node, false) {
+                Some(reason) => format!("waiting cannot make it safer to stop node {node}: {reason}"),
+                None => format!("node {node} can be stopped safely"),
+            }
         }
         ClusterCommand::Wait { timeout_seconds, nodes } => {
             let problem = |state: &ClusterState| {

@@ -69,6 +69,7 @@ fn standalone_status(context: &Context) -> QuorumStatus {
         supported_version: None,
         recently_heard: true,
         left_incarnation: None,
+        is_down: false,
     }];
     QuorumStatus {
         controller: Some(node),

@@ -1,0 +1,164 @@
+//! The planned stop of a cluster node: what it waits for, what it reports, and what its producers see.
+
+use std::io::Read as _;
+use std::time::Duration;
+
+use testkit::client::Client;
+use testkit::{Broker, Cluster, eventually, signal};
+use wire::kafka::ErrorCode;
+use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
+use wire::kafka::compression::Codec;
+use wire::kafka::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+
+const TOPIC: &str = "events";
+/// The version of Produce that KafkaJS sends.
+const KAFKAJS: i16 = 7;
+
+/// Starts three nodes with a topic of one partition. Returns the index of its leader too.
+fn start(settings: &[&str]) -> (Cluster, usize) {
+    let cluster = Cluster::start(3, settings);
+    cluster.cli().ok(&format!("topic create {TOPIC}"));
+    cluster.cli().ok("cluster wait");
+    let leader = cluster.cli().json(&format!("topic describe {TOPIC}"))["partitions"][0]["leader"].as_u64();
+    (cluster, leader.unwrap() as usize - 1)
+}
+
+fn request(mut batch: BatchBuilder, value: &[u8], acks: i16) -> ProduceRequest {
+    batch.push(&NewRecord { timestamp: -1, value: Some(value), ..NewRecord::default() });
+    let partition_data = vec![PartitionProduceData { index: 0, records: Some(batch.build().unwrap()) }];
+    let topic_data = vec![TopicProduceData { name: TOPIC.into(), partition_data, ..Default::default() }];
+    ProduceRequest { acks, timeout_ms: 10_000, topic_data, ..Default::default() }
+}
+
+fn plain(value: &[u8], acks: i16) -> ProduceRequest {
+    request(BatchBuilder::new(Codec::None), value, acks)
+}
+
+/// Returns the offset of the batch.
+fn produce(client: &mut Client, version: i16, request: &ProduceRequest) -> Result<i64, ErrorCode> {
+    let response = client.call(version, request).responses.remove(0).partition_responses.remove(0);
+    match ErrorCode::from_code(response.error_code).unwrap() {
+        ErrorCode::None => Ok(response.base_offset),
+        error => Err(error),
+    }
+}
+
+fn values(node: &Broker) -> Vec<String> {
+    node.cli().ok(&format!("consume {TOPIC} --exit")).lines().map(str::to_owned).collect()
+}
+
+#[test]
+fn stopping_leader_waits_for_stalled_followers_that_lack_acknowledged_records() {
+    let (mut cluster, leader) = start(&[]);
+    let mut leader = cluster.nodes.remove(leader);
+    let mut client = Client::connect(leader.bootstrap());
+    assert_eq!(produce(&mut client, 9, &plain(b"first", -1)), Ok(0));
+    cluster.nodes.iter().for_each(Broker::pause);
+    // The records exceed what the followers' sockets hold. The leader rejects them once it feels isolated.
+    let large = plain(&vec![b'x'; 500_000], 1);
+    let acknowledged = (0..20).take_while(|_| produce(&mut client, 9, &large).is_ok()).count();
+    assert!(acknowledged > 0);
+    signal("TERM", leader.pid());
+    leader.await_log("delaying the shutdown until followers have all acknowledged records");
+    std::thread::sleep(Duration::from_secs(6));
+    cluster.nodes.iter().for_each(Broker::resume);
+    assert!(leader.await_exit().success(), "{}", leader.log_tail());
+    eventually("the followers have every record", || values(&cluster.nodes[0]).len() > acknowledged);
+}
+
+#[test]
+fn handover_that_times_out_is_reported_by_the_log_and_the_exit_code() {
+    let (mut cluster, leader) = start(&[]);
+    let mut leader = cluster.nodes.remove(leader);
+    cluster.nodes.iter().for_each(Broker::pause);
+    signal("TERM", leader.pid());
+    assert_eq!(leader.await_exit().code(), Some(75), "{}", leader.log_tail());
+    assert!(leader.log().contains("the handover of leaderships timed out"), "{}", leader.log_tail());
+}
+
+#[test]
+fn whole_cluster_stops_without_a_failure() {
+    let (mut cluster, leader) = start(&["broker.session.timeout.ms=5000"]);
+    cluster.nodes[leader].stop();
+    eventually("the node is fenced", || cluster.logs().contains("fencing a node that has shut down"));
+    assert!(!cluster.logs().contains("fencing an unresponsive node"), "{}", cluster.logs());
+    for step in 1..3 {
+        cluster.nodes[(leader + step) % 3].stop();
+    }
+}
+
+#[test]
+fn only_the_batches_of_kafkajs_are_forwarded_to_the_leader() {
+    let (cluster, leader) = start(&["cores=2"]);
+    let connect = || Client::connect(cluster.nodes[(leader + 1) % 3].bootstrap());
+    let numbered = |base_sequence| {
+        request(BatchBuilder::new(Codec::None).producer(Producer { id: 7, epoch: 0, base_sequence }), b"a", -1)
+    };
+    let offsets = [0, 1, 1].map(|sequence| produce(&mut connect(), KAFKAJS, &numbered(sequence)));
+    assert_eq!(offsets, [Ok(0), Ok(1), Ok(1)]);
+    assert_eq!(produce(&mut connect(), KAFKAJS + 1, &plain(b"b", -1)), Err(ErrorCode::NotLeaderOrFollower));
+    let mut other = connect();
+    other.ping();
+    assert_eq!(produce(&mut other, KAFKAJS, &plain(b"b", -1)), Err(ErrorCode::NotLeaderOrFollower));
+    assert_eq!(values(&cluster.nodes[leader]), ["a", "a"]);
+}
+
+#[test]
+fn stopping_leader_rejects_and_drops_no_batch_of_kafkajs() {
+    let (mut cluster, leader) = start(&["cores=2"]);
+    let mut leader = cluster.nodes.remove(leader);
+    // With several connections, some are likely to be on another shard than the partition.
+    let mut clients: Vec<_> = (0..6).map(|_| Client::connect(leader.bootstrap())).collect();
+    for client in &mut clients {
+        produce(client, KAFKAJS, &plain(b"before", -1)).unwrap();
+    }
+    signal("TERM", leader.pid());
+    let send_until_closed = |mut client: Client| {
+        let mut sent = 1;
+        while let Ok(response) = client.connection().call(KAFKAJS, &plain(b"during", -1)) {
+            assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
+            sent += 1;
+        }
+        assert_eq!(client.connection().stream_mut().read(&mut [0]).unwrap(), 0);
+        // The last request has crossed the close.
+        sent + 1
+    };
+    let sent: usize = std::thread::scope(|scope| {
+        let mut threads = Vec::new();
+        for client in clients {
+            threads.push(scope.spawn(move || send_until_closed(client)));
+        }
+        threads.into_iter().map(|thread| thread.join().unwrap()).sum()
+    });
+    assert!(leader.await_exit().success(), "{}", leader.log_tail());
+    assert_eq!(values(&cluster.nodes[0]).len(), sent);
+}
+
+#[test]
+fn other_nodes_keep_kafkajs_waiting_while_a_stopping_node_closes_its_connection() {
+    let (mut cluster, leader) = start(&[]);
+    let [mut staying, mut leaving] =
+        [0, 1].map(|step| Client::connect(cluster.nodes[(leader + step) % 3].bootstrap()));
+    produce(&mut leaving, KAFKAJS, &plain(b"a", -1)).unwrap();
+    let stopping = &mut cluster.nodes[(leader + 1) % 3];
+    signal("TERM", stopping.pid());
+    leaving.connection().stream().set_nonblocking(true).unwrap();
+    let mut wait = Duration::ZERO;
+    while leaving.connection().stream_mut().read(&mut [0]).is_err() {
+        let started = std::time::Instant::now();
+        produce(&mut staying, KAFKAJS, &plain(b"b", -1)).unwrap();
+        wait = wait.max(started.elapsed());
+    }
+    assert!(wait > Duration::from_millis(250), "{wait:?}");
+    drop(leaving);
+    assert!(stopping.await_exit().success(), "{}", stopping.log_tail());
+}
+
+#[test]
+fn hangup_is_ignored() {
+    let mut broker = Broker::spawn(&[]);
+    signal("HUP", broker.pid());
+    broker.await_log("ignoring SIGHUP");
+    Client::connect(broker.bootstrap()).ping();
+    broker.stop();
+}
