@@ -40,7 +40,7 @@ const TARGETS: [(Protocol, &str, &str); 4] = [
     (Protocol::RocketMq, TOPIC, DEFAULT_TOPIC),
 ];
 const STALL: Duration = Duration::from_millis(600);
-/// A latency at which a handover completes, but only after the leader has resumed its appends.
+/// A latency at which a follower catches up in time for a handover, but the resignation takes longer.
 const LATENCY: Duration = Duration::from_millis(150);
 
 fn run(nodes: usize, case: impl AsyncFnOnce(&TestCluster) + 'static) {
