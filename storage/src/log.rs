@@ -473,7 +473,10 @@ impl Log {
     }
 
     /// Deletes the oldest segments according to `retention.ms` and `retention.bytes`.
-    pub fn apply_retention(&self, now: Timestamp) -> LocalBoxFuture<'_, Result<RetentionOutcome, StorageError>> {
+    pub fn apply_retention(
+        &self,
+        now: Timestamp,
+    ) -> LocalBoxFuture<'_, Result<RetentionOutcome, StorageError>> {
         self.apply_retention_with(now, Offset::MAX)
     }
 

@@ -49,7 +49,11 @@ pub struct RetentionOutcome {
 }
 
 /// See [`Log::apply_retention_with`].
-pub(crate) async fn apply(log: &Log, now: Timestamp, expiry_limit: Offset) -> Result<RetentionOutcome, StorageError> {
+pub(crate) async fn apply(
+    log: &Log,
+    now: Timestamp,
+    expiry_limit: Offset,
+) -> Result<RetentionOutcome, StorageError> {
     let config = log.config();
     if config.retention_ms.is_some() && config.retention == Retention::Delete {
         load_segment_mtimes(log).await;

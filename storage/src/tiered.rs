@@ -12,7 +12,12 @@ impl Log {
     }
 
     /// Like [`Self::retention_start`], but only the size limit applies to records from `expiry_limit` on.
-    pub fn retention_start_with(&self, now: Timestamp, limit: Offset, expiry_limit: Offset) -> Option<Offset> {
+    pub fn retention_start_with(
+        &self,
+        now: Timestamp,
+        limit: Offset,
+        expiry_limit: Offset,
+    ) -> Option<Offset> {
         retention_start_below(&self.cell.core.borrow(), now, limit, expiry_limit).map(|(start, _)| start)
     }
 

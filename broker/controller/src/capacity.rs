@@ -12,8 +12,8 @@ use wire::kafka::{ErrorCode, Uuid};
 use crate::command::CommandError;
 use crate::limits::{
     ASSUMED_REPLICATION_FACTOR, CLUSTER_PARTITIONS_MAX, MEMORY_BYTES_PER_PARTITION, MEMORY_BYTES_PER_QUEUE,
-    MEMORY_BYTES_PER_QUEUE_AND_SHARD, MEMORY_BYTES_PER_REPLICA,
-    METADATA_BYTES_PER_TOPIC, SHARD_PARTITIONS_FALLBACK, STANDALONE_PARTITIONS_MAX, STATE_BYTES_PER_QUEUE,
+    MEMORY_BYTES_PER_QUEUE_AND_SHARD, MEMORY_BYTES_PER_REPLICA, METADATA_BYTES_PER_TOPIC,
+    SHARD_PARTITIONS_FALLBACK, STANDALONE_PARTITIONS_MAX, STATE_BYTES_PER_QUEUE,
 };
 
 /// The lowest of the limits on the total number of partitions.
@@ -33,11 +33,17 @@ struct HostMemory {
 impl HostMemory {
     /// Returns `None` if this node's memory sets no such limit.
     fn of(image: &MetadataImage, config: &BrokerConfig) -> Option<Self> {
-        let memory_bytes = config.server.memory_bytes.filter(|_| config.store.shard_partitions_max.is_none())?;
+        let memory_bytes =
+            config.server.memory_bytes.filter(|_| config.store.shard_partitions_max.is_none())?;
         Some(Self {
             total: for_all_hosts(image, config, memory_bytes)?,
-            per_partition: if config.cluster.is_some() { MEMORY_BYTES_PER_REPLICA } else { MEMORY_BYTES_PER_PARTITION },
-            per_queue: MEMORY_BYTES_PER_QUEUE + MEMORY_BYTES_PER_QUEUE_AND_SHARD * u64::from(image.shards().max(1)),
+            per_partition: if config.cluster.is_some() {
+                MEMORY_BYTES_PER_REPLICA
+            } else {
+                MEMORY_BYTES_PER_PARTITION
+            },
+            per_queue: MEMORY_BYTES_PER_QUEUE
+                + MEMORY_BYTES_PER_QUEUE_AND_SHARD * u64::from(image.shards().max(1)),
         })
     }
 }
@@ -83,14 +89,20 @@ pub(crate) fn check_queues(
             if image.messaging().queues_of_topic(&Uuid(*topic)).next().is_some())
     };
     let after = Counts::of(image);
-    if after.queues <= before.queues && !(after.partitions > before.partitions && records.iter().any(has_queues)) {
+    if after.queues <= before.queues
+        && !(after.partitions > before.partitions && records.iter().any(has_queues))
+    {
         return Ok(());
     }
     check_queue_limit(image, config, 0)
 }
 
 /// Rejects a change if `added` further queues, each with a partition of its own, would not fit in the memory.
-pub(crate) fn check_queue_limit(image: &MetadataImage, config: &BrokerConfig, added: u64) -> Result<(), CommandError> {
+pub(crate) fn check_queue_limit(
+    image: &MetadataImage,
+    config: &BrokerConfig,
+    added: u64,
+) -> Result<(), CommandError> {
     let queues = queue_parts(image) + added;
     match queue_limit(image, config, image.partition_count() as u64 + added) {
         Some((limit, remedy)) if queues > limit => {

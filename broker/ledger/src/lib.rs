@@ -133,7 +133,8 @@ impl Ledger {
             _ => MemoryPool::new(self.limit(budget)),
         };
         let poolings = self.poolings.borrow();
-        let pooling = poolings.iter().find(|(pooled, _)| *pooled == budget).map(|(_, pooling)| pooling.clone());
+        let pooling =
+            poolings.iter().find(|(pooled, _)| *pooled == budget).map(|(_, pooling)| pooling.clone());
         Pool::with_pooling(budget, memory, pooling)
     }
 }

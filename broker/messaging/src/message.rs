@@ -183,7 +183,9 @@ impl Message {
     pub(crate) fn check_delay(&self) -> Result<(), String> {
         match self.requested_delay_ms() {
             Some(..=DELAY_MS_MAX) => Ok(()),
-            Some(delay_ms) => Err(format!("an x-delay of {delay_ms} ms exceeds the maximum of {DELAY_MS_MAX}")),
+            Some(delay_ms) => {
+                Err(format!("an x-delay of {delay_ms} ms exceeds the maximum of {DELAY_MS_MAX}"))
+            }
             None => Err("x-delay must be a number of milliseconds".to_owned()),
         }
     }

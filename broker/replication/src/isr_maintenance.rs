@@ -27,8 +27,8 @@ use crate::leader_stream::LeaderStream;
 use crate::limits::{
     APPEND_PAUSE_MAX, ELECTION_PROGRESS_TIMEOUT, FENCED_FOLLOWER_TIMEOUT, FOLLOWER_STARTUP_GRACE_PERIOD,
     HANDOVER_RETRY_DELAY, HIGH_WATERMARK_STALL_TIMEOUT, ISR_CHECK_INTERVAL, PARTITIONS_PER_YIELD,
-    REBUILD_SOURCE_REPLICAS_MIN, RESIGNATION_TIMEOUT,
-    STREAM_RESPONSE_TIMEOUT, UNCLEAN_ELECTION_DELAY, UNREACHABLE_FOLLOWER_TIMEOUT, WAITING_LEADERS_PER_CHECK,
+    REBUILD_SOURCE_REPLICAS_MIN, RESIGNATION_TIMEOUT, STREAM_RESPONSE_TIMEOUT, UNCLEAN_ELECTION_DELAY,
+    UNREACHABLE_FOLLOWER_TIMEOUT, WAITING_LEADERS_PER_CHECK,
 };
 use crate::timeouts::ShardTimeouts;
 use crate::verification::{self, Verification};
@@ -636,7 +636,9 @@ fn hand_over(manager: &ReplicaManager, leader: &LeaderState, views: &[FollowerVi
             && (now >= leader.not_before.get() || manager.is_stopping.get())
     };
     let has_timed_out = |paused_at: Instant| match leader.resigned_at.get() {
-        Some(at) if !manager.is_stopping.get() => now.since(at) >= manager.timeouts.scale(RESIGNATION_TIMEOUT),
+        Some(at) if !manager.is_stopping.get() => {
+            now.since(at) >= manager.timeouts.scale(RESIGNATION_TIMEOUT)
+        }
         _ => now.since(paused_at) >= manager.timeouts.scale(APPEND_PAUSE_MAX),
     };
     match leader.handover_since.get() {

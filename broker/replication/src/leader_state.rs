@@ -190,7 +190,11 @@ pub(crate) fn new_status(manager: &ReplicaManager, replica: &HostedReplica) -> L
         lowest_in_sync_end: Cell::new(Offset::ZERO),
         receipts_wanted_end: Cell::new(Offset::ZERO),
         early_end: Cell::new(Offset::ZERO),
-        leader_acks_end: Cell::new(if replica.partition.log.high_watermark() < end { end } else { Offset::ZERO }),
+        leader_acks_end: Cell::new(if replica.partition.log.high_watermark() < end {
+            end
+        } else {
+            Offset::ZERO
+        }),
         unreplicated_acks: UnreplicatedAcks::new(Rc::clone(&manager.unreplicated)),
         checks_requested: Cell::new(0),
         checks_confirmed: Cell::new(0),

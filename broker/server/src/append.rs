@@ -393,7 +393,9 @@ impl<'a> Staging<'a> {
         } else {
             Some(target.shard)
         };
-        let Some(owner) = owner else { return self.misdirected(Slot::failed(ErrorCode::NotLeaderOrFollower.into())) };
+        let Some(owner) = owner else {
+            return self.misdirected(Slot::failed(ErrorCode::NotLeaderOrFollower.into()));
+        };
         if owner != self.context.shard.index {
             let slot = self.defer(owner, (target.id, prepared), growth);
             if self.remote_bytes >= limits::PRODUCE_CALL_BYTES {

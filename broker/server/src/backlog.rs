@@ -61,9 +61,14 @@ impl Space {
         }
         let DiskSpace { free_bytes, total_bytes, free_files } = reactor::fs::space(data_dir)?;
         let promised_bytes = context.shard.store.promised_bytes();
-        let margin_bytes = context.config.store.free_bytes_min.saturating_mul(2).saturating_add(promised_bytes);
+        let margin_bytes =
+            context.config.store.free_bytes_min.saturating_mul(2).saturating_add(promised_bytes);
         Ok(Self {
-            free_bytes: if free_files < 2 * INODE_RESERVE { 0 } else { free_bytes.saturating_sub(margin_bytes) },
+            free_bytes: if free_files < 2 * INODE_RESERVE {
+                0
+            } else {
+                free_bytes.saturating_sub(margin_bytes)
+            },
             total_bytes: total_bytes.max(free_bytes),
             is_crowded: false,
         })

@@ -211,7 +211,8 @@ fn resolve(
         caller.peer.read_topics.insert(id.topic);
         let read = ReadSpec {
             isolation: request.isolation,
-            includes_hidden: request.includes_hidden || (request.includes_parked && hides_only_parked(context, caller.session, id)),
+            includes_hidden: request.includes_hidden
+                || (request.includes_parked && hides_only_parked(context, caller.session, id)),
             id,
             rack_replica,
             fetch_offset: partition.offset,

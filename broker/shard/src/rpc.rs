@@ -141,7 +141,11 @@ pub enum ForwardResponse {
     Misdirected,
     /// The Kafka error code for the client.
     Failed(i16),
-    Appended { base_offset: i64, append_time_ms: i64, log_start_offset: i64 },
+    Appended {
+        base_offset: i64,
+        append_time_ms: i64,
+        log_start_offset: i64,
+    },
 }
 
 /// Briefly holds the responses to producers whose batches are forwarded, while the sender closes their connections.

@@ -4,8 +4,8 @@
 mod anonymous;
 mod consumers;
 mod definitions;
-mod message_size;
 mod delays;
+mod message_size;
 mod oauth;
 mod queue_limit;
 mod silent_nodes;

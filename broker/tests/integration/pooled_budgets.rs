@@ -44,7 +44,8 @@ fn producers_are_rejected_only_at_their_share_of_the_node() {
     create_topic(broker.bootstrap(), "orders", 64, &[PINNED]);
     let mut client = Client::connect(broker.bootstrap());
     let is_rejected = |id: i64| {
-        let mut builder = BatchBuilder::new(Codec::None).producer(Producer { id, epoch: 0, base_sequence: 0 });
+        let mut builder =
+            BatchBuilder::new(Codec::None).producer(Producer { id, epoch: 0, base_sequence: 0 });
         builder.push(&NewRecord { timestamp: now_ms(), ..new_record(b"x") });
         !produce(&mut client, "orders", 64, &builder.build().unwrap())
     };
@@ -82,7 +83,8 @@ fn window_is_shortened_only_once_the_node_is_full_and_only_above_its_slice() {
         for _ in 0..count.div_ceil(1_000) {
             let ids: Vec<_> = (next_id..next_id + 1_000).map(u64::to_be_bytes).collect();
             let headers: Vec<_> = ids.iter().map(|id| [("x-msg-id", Some(&id[..]))]).collect();
-            let records: Vec<_> = headers.iter().map(|headers| NewRecord { headers, ..new_record(b"") }).collect();
+            let records: Vec<_> =
+                headers.iter().map(|headers| NewRecord { headers, ..new_record(b"") }).collect();
             assert!(produce(&mut client, topic, 1, &build_batch(Codec::None, &records)));
             next_id += 1_000;
         }

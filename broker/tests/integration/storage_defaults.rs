@@ -48,7 +48,8 @@ fn capped_replication_factor_grows_with_the_cluster_and_an_explicit_one_stays() 
     fs::write(&file, export.replace("\"replication_factor\":1", "\"replication_factor\":2")).unwrap();
     cli.ok("topic delete imported --yes");
     cli.ok(&format!("backup import {}", file.display()));
-    for topic in ["default --partitions 2", "lowered", "explicit --replicas 1", "memory -c durability=memory"] {
+    for topic in ["default --partitions 2", "lowered", "explicit --replicas 1", "memory -c durability=memory"]
+    {
         cli.ok(&format!("topic create {topic}"));
     }
     cli.ok("queue create jobs --type quorum");
@@ -141,7 +142,8 @@ fn services_without_their_disks_form_no_new_cluster_and_one_disk_can_be_replaced
     ports.sort_unstable();
     let list = format!("cluster={}", ports.map(|port| format!("127.0.0.1:{port}")).join(","));
     let settings = [list.as_str(), "cores=1", "cluster.replace.lost.disk=true"];
-    let mut nodes = ports.map(|port| Broker::launch(port, None, &[(STATE_DIRECTORY, state.path())], &settings));
+    let mut nodes =
+        ports.map(|port| Broker::launch(port, None, &[(STATE_DIRECTORY, state.path())], &settings));
     nodes.iter().for_each(Broker::wait_ready);
     let cli = nodes[0].cli();
     cli.ok_with_input("produce orders", "monday\n");

@@ -40,7 +40,8 @@ pub(super) fn check_partitions(workload: &Workload, nodes: u32) -> Result<(), St
 /// Returns the memory that each of `nodes` needs to admit the partitions or queues (`docs/operate/sizing.md`).
 pub(super) fn admission_bytes(workload: &Workload, nodes: f64, cores: f64) -> f64 {
     let queue_kib = if workload.protocol == Protocol::Amqp { 64.0 + 16.0 * cores } else { 0.0 };
-    let kib = if nodes > 1.0 { ((16.0 + queue_kib) * 3.0 / nodes.max(3.0)).max(8.0) } else { 8.0 + queue_kib };
+    let kib =
+        if nodes > 1.0 { ((16.0 + queue_kib) * 3.0 / nodes.max(3.0)).max(8.0) } else { 8.0 + queue_kib };
     workload.partitions * kib * 1024.0
 }
 

@@ -307,7 +307,9 @@ fn producers_are_blamed_only_if_they_are_the_limit() {
 
 #[test]
 fn partitions_and_queues_take_the_memory_that_admits_them() {
-    for (options, unit, many) in [("--partitions", "partitions", 524_288), ("--protocol amqp --queues", "queues", 74_898)] {
+    for (options, unit, many) in
+        [("--partitions", "partitions", 524_288), ("--protocol amqp --queues", "queues", 74_898)]
+    {
         let with = |count| plan(&format!("--ingress 100kB/s --replicas 3 --cores 2 {options} {count}"));
         assert_near(figure(&with(many), "memory_gb_per_node"), 8.59);
         let sentence = format!("admits {unit} by its memory, so each machine needs at least 8 GiB");

@@ -127,7 +127,9 @@ impl ClientUsage {
     /// only by `limit`.
     pub fn allows(&self, key: ClientKey, bytes: usize, limit: usize) -> bool {
         let Some(free) = limit.checked_sub(self.used.get().saturating_add(bytes)) else { return false };
-        let fits = |(held, factor): (usize, usize)| Share::times_free(factor).allows(held.saturating_add(bytes), free);
+        let fits = |(held, factor): (usize, usize)| {
+            Share::times_free(factor).allows(held.saturating_add(bytes), free)
+        };
         key == ClientKey::UNKNOWN || self.held_by(key).into_iter().zip(USAGE_LIMIT_FACTORS).all(fits)
     }
 

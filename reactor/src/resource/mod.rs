@@ -7,8 +7,8 @@ mod cpu_meter;
 mod fair_queue;
 mod fair_semaphore;
 mod memory_pool;
-mod share;
 mod pooled_usage;
+mod share;
 mod token_bucket;
 
 pub use client_usage::{ClientKey, ClientUsage};
@@ -16,6 +16,6 @@ pub use cpu_meter::CpuMeter;
 pub use fair_queue::{FairQueue, HoldClass, QueueTicket};
 pub use fair_semaphore::{FairPermit, FairSemaphore};
 pub use memory_pool::{Holding, MemoryPool, Reservation, SizeClass};
-pub use share::Share;
 pub use pooled_usage::{Fill, PooledUsage, Pooling};
+pub use share::Share;
 pub use token_bucket::TokenBucket;

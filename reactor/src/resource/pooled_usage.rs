@@ -87,7 +87,8 @@ impl PooledUsage {
     #[inline]
     pub fn fill(&self) -> Fill {
         let others = self.pooling.total.load(Ordering::Relaxed) - self.published.get();
-        let node = Fill { used: others + self.get(), limit: self.slice_bytes.saturating_mul(self.pooling.shards) };
+        let node =
+            Fill { used: others + self.get(), limit: self.slice_bytes.saturating_mul(self.pooling.shards) };
         let shard = Fill { used: self.get(), limit: self.pooling.shard_bytes_max.max(self.slice_bytes) };
         if shard.is_fuller_than(node) { shard } else { node }
     }

@@ -122,7 +122,8 @@ fn topic(image: &MetadataImage, topic: &Topic, purpose: Purpose<'_>) -> Option<D
     Some(Definition::Topic(TopicDefinition {
         name: topic.name.to_string(),
         partitions: topic.partitions.len() as i32,
-        replication_factor: topic.partitions.first()?.target_nodes().len().max(topic.wanted_replicas.into()) as i16,
+        replication_factor: topic.partitions.first()?.target_nodes().len().max(topic.wanted_replicas.into())
+            as i16,
         configs,
         stored,
     }))

@@ -14,7 +14,11 @@ pub struct DeleteShareSettings(pub String);
 impl DeleteShareSettings {
     /// Returns the command, unless the group has no share settings.
     pub fn if_needed(image: &MetadataImage, group: &str) -> Option<Self> {
-        image.group_overrides(group)?.keys().any(|name| is_share_setting(name)).then(|| Self(group.to_owned()))
+        image
+            .group_overrides(group)?
+            .keys()
+            .any(|name| is_share_setting(name))
+            .then(|| Self(group.to_owned()))
     }
 }
 
@@ -24,9 +28,11 @@ impl Command for DeleteShareSettings {
     fn decide(&self, context: &mut CommandContext<'_>) -> DecisionResult<()> {
         context.view().authorize_group(&self.0, Access::Delete)?;
         let names = context.image.group_overrides(&self.0).into_iter().flat_map(|overrides| overrides.keys());
-        let records = names
-            .filter(|name| is_share_setting(name))
-            .map(|name| Record::GroupConfig { group: self.0.clone(), name: name.clone(), value: None });
+        let records = names.filter(|name| is_share_setting(name)).map(|name| Record::GroupConfig {
+            group: self.0.clone(),
+            name: name.clone(),
+            value: None,
+        });
         Ok(Decision { records: records.collect(), response: () })
     }
 }

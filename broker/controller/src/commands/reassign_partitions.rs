@@ -165,8 +165,8 @@ mod tests {
     use broker_config::listener::ListenerId;
     use broker_config::{BrokerConfig, Settings};
     use broker_metadata::image::LocalContext;
-    use broker_metadata::records::registration::NodeRegistration;
     use broker_metadata::records::PartitionRecord;
+    use broker_metadata::records::registration::NodeRegistration;
     use broker_metadata::session::Session;
 
     const TOPIC: Uuid = Uuid([1; 16]);

@@ -12,7 +12,9 @@ use wire::kafka::Str;
 use wire::kafka::consumer_offsets::OffsetCommitValue;
 
 use super::external::PERMANENT;
-use super::memory::{GROUP_BYTES, GroupMemory, MemoryCharge, OFFSET_BYTES, OFFSET_METADATA_INCLUDED_BYTES, TOPIC_BYTES};
+use super::memory::{
+    GROUP_BYTES, GroupMemory, MemoryCharge, OFFSET_BYTES, OFFSET_METADATA_INCLUDED_BYTES, TOPIC_BYTES,
+};
 use super::records::{OffsetKey, Record, offset_weight};
 
 /// The offset state of one partition in a group.
@@ -70,7 +72,12 @@ fn permanent_bytes(value: &OffsetCommitValue) -> usize {
 
 impl Offsets {
     pub(super) fn new(memory: &Rc<GroupMemory>) -> Self {
-        Self { groups: BTreeMap::new(), by_topic: BTreeSet::new(), weight: 0, memory_charge: MemoryCharge::new(memory) }
+        Self {
+            groups: BTreeMap::new(),
+            by_topic: BTreeSet::new(),
+            weight: 0,
+            memory_charge: MemoryCharge::new(memory),
+        }
     }
 
     /// Returns the additional memory needed to commit an offset with this metadata.
@@ -192,7 +199,8 @@ impl Offsets {
         };
         let before = old_bytes + overhead(topic.permanent_count, group.permanent_count);
         topic.permanent_count = topic.permanent_count + u32::from(new_bytes > 0) - u32::from(old_bytes > 0);
-        group.permanent_count = group.permanent_count + usize::from(new_bytes > 0) - usize::from(old_bytes > 0);
+        group.permanent_count =
+            group.permanent_count + usize::from(new_bytes > 0) - usize::from(old_bytes > 0);
         let after = new_bytes + overhead(topic.permanent_count, group.permanent_count);
         self.memory_charge.update_permanent(before, after);
     }

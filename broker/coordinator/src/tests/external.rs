@@ -123,5 +123,8 @@ fn permanent_offsets_leave_memory_for_other_groups() {
 
 fn set_members_of_new_group(world: &mut World) -> bool {
     let members = vec![DescribedGroupMember::default()];
-    world.coordinator.set_external_members(&Caller::default(), &"new".into(), "rocketmq", members, world.now).is_ok()
+    world
+        .coordinator
+        .set_external_members(&Caller::default(), &"new".into(), "rocketmq", members, world.now)
+        .is_ok()
 }

@@ -88,7 +88,8 @@ pub(super) fn apply_bound(
         forget(features, partition.id, cause);
         return 0;
     }
-    let (state, key, later_bytes) = (&features.queues.nearly_full, (partition.id, cause), log.bytes_from(Offset(end)));
+    let (state, key, later_bytes) =
+        (&features.queues.nearly_full, (partition.id, cause), log.bytes_from(Offset(end)));
     let kept_bytes = |from| log.bytes_from(Offset(from)).saturating_sub(later_bytes);
     let bytes_max = bound_of(&features.context, partition, kept_bytes(first));
     let near_bytes = bytes_max / 100 * NEAR_LIMIT_PERCENT as u64;
@@ -127,9 +128,11 @@ fn bound_of(context: &Context, partition: &Partition, kept_bytes: u64) -> u64 {
     let image = context.shard.image();
     let Some(topic) = image.topic_by_id(&partition.id.topic) else { return u64::MAX };
     let data_dir = context.config.data_dirs().swap_remove(context.config.disk_of(context.shard.index));
-    let (disk, quota) = (Space::of_disk(context, &data_dir).ok(), Space::of_quota(context, &topic.name, |_| 0));
+    let (disk, quota) =
+        (Space::of_disk(context, &data_dir).ok(), Space::of_quota(context, &topic.name, |_| 0));
     let partitions = topic.partitions.len().max(1) as u64;
-    let spaces = disk.into_iter().chain(quota).map(|space| space.balanced_with(kept_bytes.saturating_mul(partitions)));
+    let spaces =
+        disk.into_iter().chain(quota).map(|space| space.balanced_with(kept_bytes.saturating_mul(partitions)));
     Bounds::within(spaces).active / partitions
 }
 
@@ -150,7 +153,9 @@ fn report<'a>(
         let since_ms = since_ms.unwrap_or_else(reactor::wall_clock_ms);
         let messages = (partition.high_watermark() - partition.log_start_offset().max(*offset)).max(0) as u64;
         Finding {
-            detail: format!("its backlog in {name} has reached {NEAR_LIMIT_PERCENT}% of the space that it may use"),
+            detail: format!(
+                "its backlog in {name} has reached {NEAR_LIMIT_PERCENT}% of the space that it may use"
+            ),
             ..Finding::new(Symptom::NearlyFull, subject, protocol.name(), since_ms, messages)
         }
     };
@@ -158,7 +163,8 @@ fn report<'a>(
     if findings.is_empty() {
         return;
     }
-    let interval_ms = if cause == Cause::Expired { context.config.log.retention_check_interval_ms } else { 0 };
+    let interval_ms =
+        if cause == Cause::Expired { context.config.log.retention_check_interval_ms } else { 0 };
     let until_ms = (now_ms() + REPORT_GRACE_MS).saturating_add(interval_ms);
     state.measurements.borrow_mut().insert(key, Measurement { findings, until_ms });
     if !state.is_reporting.replace(true) {
@@ -171,7 +177,8 @@ async fn publish(features: Rc<Features>) {
     let (context, state) = (&features.context, &features.queues.nearly_full);
     while state.is_reporting.get() {
         reactor::tick(REPORT_INTERVAL).await;
-        let (mut measurements, mut report, mut count) = (state.measurements.borrow_mut(), Report::default(), 0);
+        let (mut measurements, mut report, mut count) =
+            (state.measurements.borrow_mut(), Report::default(), 0);
         measurements.retain(|(id, _), measurement| {
             let leads = context.shard.partition(*id).is_some_and(|it| it.leadership().role == Role::Leader);
             leads && now_ms() < measurement.until_ms && !context.stopping.has_begun()

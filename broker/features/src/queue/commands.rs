@@ -63,7 +63,8 @@ pub async fn execute(
             let commands =
                 indexes.iter().map(|&index| (commands[index].0.into(), commands[index].1)).collect();
             let request = QueueRequest::Commands { group: group.to_owned(), commands };
-            let Some(QueueResponse::Commands(outcomes)) = rpc::call_leader_node(context, first, request).await
+            let Some(QueueResponse::Commands(outcomes)) =
+                rpc::call_leader_node(context, first, request).await
             else {
                 break;
             };

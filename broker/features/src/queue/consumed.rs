@@ -57,8 +57,11 @@ impl Owner {
             if rules.follows_definition || (rules.follows_group_config && !queue.config().has_backlog_limit) {
                 needs.declared = Some(needs.declared.map_or(offset, |lowest| lowest.min(offset)));
             } else {
-                let protocol =
-                    if queue.driver.pop().is_some() { ClientProtocol::RocketMq } else { ClientProtocol::Kafka };
+                let protocol = if queue.driver.pop().is_some() {
+                    ClientProtocol::RocketMq
+                } else {
+                    ClientProtocol::Kafka
+                };
                 let group = queue.group.clone();
                 needs.subscribers.push(Subscriber { kind: rules.subject_kind, protocol, group, offset });
             }
@@ -124,7 +127,9 @@ impl Owner {
         // An unavailable coordinator may have a group that needs every record.
         let unknown = if groups.is_some() { i64::MAX } else { 0 };
         let needed = backlogs::first_needed(&subscribers).min(unknown);
-        needed.max(backlogs::apply_bound(features, &self.partition, cause, &subscribers, needed..end)).min(end)
+        needed
+            .max(backlogs::apply_bound(features, &self.partition, cause, &subscribers, needed..end))
+            .min(end)
     }
 
     /// Counts the records below `end` that consumer groups have not read. A queue counts its own.
@@ -162,7 +167,13 @@ impl Owner {
         let groups = consumer_offsets::below(features, self.partition.id, end).await;
         // A queue may have been created or reset meanwhile.
         let Some((current_end, subscribers)) = self.consumed_end(features) else { return };
-        let end = self.released_end(features, Cause::Consumed, subscribers, groups.as_deref(), end.min(current_end));
+        let end = self.released_end(
+            features,
+            Cause::Consumed,
+            subscribers,
+            groups.as_deref(),
+            end.min(current_end),
+        );
         // Pending timers exist only in the log.
         features.timers.request_relocation(self.partition.id, end);
         let end = end.min(self.partition.log.retention_limit().0);

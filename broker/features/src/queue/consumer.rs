@@ -84,7 +84,8 @@ pub async fn acknowledge(
     while !by_shard.is_empty() {
         let calls = std::mem::take(&mut by_shard).into_iter().map(|(shard, partitions)| {
             let consumer = Arc::clone(consumer);
-            features.on_shard(shard, move |leader| acknowledge_locally(leader, consumer, partitions, deadline))
+            features
+                .on_shard(shard, move |leader| acknowledge_locally(leader, consumer, partitions, deadline))
         });
         let handled = join_all(calls).await;
         let since = std::mem::replace(&mut stamp, home.move_stamp());
@@ -174,7 +175,9 @@ async fn acknowledge_locally(
     let mut yield_budget = YieldBudget::every(PARTITIONS_PER_YIELD);
     for (index, id, acknowledgements) in partitions {
         match apply(&features, &consumer, id, &acknowledgements) {
-            Err(ErrorCode::NotLeaderOrFollower) => results.push((index, Handling::Returned(id, acknowledgements))),
+            Err(ErrorCode::NotLeaderOrFollower) => {
+                results.push((index, Handling::Returned(id, acknowledgements)))
+            }
             commit => commits.push((index, commit)),
         }
         yield_budget.step().await;

@@ -72,7 +72,11 @@ pub(super) fn register(context: &Context) {
 
 /// Returns the slowest consumer groups whose committed offset in a partition is below `end`, or `None` if a coordinator
 /// is unavailable.
-pub(super) async fn below(features: &Rc<Features>, partition: PartitionId, end: i64) -> Option<Vec<Position>> {
+pub(super) async fn below(
+    features: &Rc<Features>,
+    partition: PartitionId,
+    end: i64,
+) -> Option<Vec<Position>> {
     let (queries, image) = (&features.queues.group_queries, features.context.shard.image());
     if image.offsets_topic().is_none() || !RETENTION_QUERIES.is_open(&image) {
         return Some(Vec::new());

@@ -143,7 +143,12 @@ impl Owner {
     }
 
     /// Adds a queue, in place of any queue or tombstone of its group. It starts no lower than [`Self::deleted_end`].
-    pub(super) fn insert(&self, features: &Features, group: &Str, mut machine: broker_queue::Queue) -> Rc<Queue> {
+    pub(super) fn insert(
+        &self,
+        features: &Features,
+        group: &Str,
+        mut machine: broker_queue::Queue,
+    ) -> Rc<Queue> {
         machine.skip_unread_below(self.deleted_end());
         let (partition, journal) = (Rc::clone(&self.partition), Rc::clone(&self.journal));
         let queue = Queue::new(features, group.detached(), partition, journal, machine);

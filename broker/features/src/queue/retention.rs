@@ -66,7 +66,11 @@ pub async fn local_expiry_limit(features: &Rc<Features>, partition: &Partition, 
 
 /// Returns the offset from which no record of a partition may be deleted for its age. `expired_end` is the end of the
 /// records that stay on the local disk only if a queue needs them.
-pub(crate) async fn expiry_limit(features: &Rc<Features>, partition: &Partition, expired_end: Offset) -> Offset {
+pub(crate) async fn expiry_limit(
+    features: &Rc<Features>,
+    partition: &Partition,
+    expired_end: Offset,
+) -> Offset {
     let (context, id) = (&features.context, partition.id);
     if !has_default_retention(context, partition) {
         return Offset::MAX;

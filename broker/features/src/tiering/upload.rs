@@ -110,7 +110,11 @@ impl Leader<'_> {
         log.load_segment_ages().await;
         if config.remote_copy_disable && pointer.manifest.is_empty() {
             // Without uploads, the local limits equal the total ones.
-            let expiry_limit = if self.local_expired_end() > Offset::ZERO { self.expiry_limit().await } else { Offset::ZERO };
+            let expiry_limit = if self.local_expired_end() > Offset::ZERO {
+                self.expiry_limit().await
+            } else {
+                Offset::ZERO
+            };
             let expired = self
                 .retention_time()
                 .and_then(|now| log.retention_start_with(now, log.retention_limit(), expiry_limit));

@@ -175,9 +175,14 @@ fn changed_settings(
         definition.check(value).is_ok().then(|| definition.canonical(value))
     };
     let is_default_on_both = |name: &str, value: &str| {
-        let local = topic_config::find(name).map(|it| image.with_layers(&none, |layers| layers.candidates(it)));
-        local.is_some_and(|found| found[0].source == ConfigSource::Default && found[0].text.as_deref() == Some(value))
-            && described.configs.iter().any(|it| it.name == name && it.config_source == ConfigSource::Default as i8)
+        let local =
+            topic_config::find(name).map(|it| image.with_layers(&none, |layers| layers.candidates(it)));
+        local.is_some_and(|found| {
+            found[0].source == ConfigSource::Default && found[0].text.as_deref() == Some(value)
+        }) && described
+            .configs
+            .iter()
+            .any(|it| it.name == name && it.config_source == ConfigSource::Default as i8)
     };
     let pinned = PINNED_SETTINGS.into_iter().filter_map(|(name, fallback)| {
         let value = reported(name).unwrap_or_else(|| fallback.to_owned());
@@ -189,7 +194,10 @@ fn changed_settings(
         let (definition, value) = (topic_config::find(name)?, reported(name)?);
         let effective =
             image.with_layers(current, |layers| layers.candidates(definition)).into_iter().next()?;
-        effective.scaled().is_none_or(|text| definition.canonical(&text) != value).then_some((name, Some(value)))
+        effective
+            .scaled()
+            .is_none_or(|text| definition.canonical(&text) != value)
+            .then_some((name, Some(value)))
     });
     pinned.chain(others).map(|(name, value)| (Str::from(name), value.map(Str::from))).collect()
 }
@@ -267,7 +275,11 @@ fn update(
     if settings.is_empty() && partitions <= local.partitions.len() {
         return None;
     }
-    let operations = settings.into_iter().map(|(name, value)| ConfigOperation { name, operation: i8::from(value.is_none()), value });
+    let operations = settings.into_iter().map(|(name, value)| ConfigOperation {
+        name,
+        operation: i8::from(value.is_none()),
+        value,
+    });
     let change = ConfigChange::Incremental(operations.collect());
     let alter = AlterConfigs { resource_type: RESOURCE_TOPIC, resource_name: local.name.clone(), change };
     let grow = CreatePartitions { topic: local.name.clone(), count: partitions as i32, assignments: None };

@@ -66,9 +66,12 @@ pub async fn pause(messaging: &Messaging, id: PartitionId) -> Option<PausedHosts
     // The consumers of a stream only need their offsets. Delay queues and rules have none.
     hosts.retain(|host| {
         let queue = host.queue();
-        !queue.is_delay_queue && queue.rule.is_none() && host.store().is_some_and(|it| it.recoverable().is_some())
+        !queue.is_delay_queue
+            && queue.rule.is_none()
+            && host.store().is_some_and(|it| it.recoverable().is_some())
     });
-    let pauses = reactor::timeout(MOVE_PREPARE_TIMEOUT, join_all(hosts.iter().map(|host| host.pause()))).await;
+    let pauses =
+        reactor::timeout(MOVE_PREPARE_TIMEOUT, join_all(hosts.iter().map(|host| host.pause()))).await;
     Some(PausedHosts { _pauses: pauses.ok()?.into_iter().collect::<Option<_>>()? })
 }
 

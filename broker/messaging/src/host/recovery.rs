@@ -196,7 +196,10 @@ async fn restore(
             let has_moved = (predecessor.as_deref_mut())
                 .is_some_and(|it| it.take_over(&mut host.state.borrow_mut(), stored, holder, &held));
             // A revoked subscription takes its messages too, so that they return as redelivered.
-            if (has_moved || stored.restore_holder(holder, &arguments, &held).await?) && is_intact && is_listed {
+            if (has_moved || stored.restore_holder(holder, &arguments, &held).await?)
+                && is_intact
+                && is_listed
+            {
                 host.state.borrow_mut().schedule.set_selecting(holder, store.is_selecting(holder));
                 accept(host, holder, rank, held);
             } else {

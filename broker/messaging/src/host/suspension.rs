@@ -90,7 +90,10 @@ impl Host {
         for subscriber in self.state.borrow().subscribers.values() {
             in_flight.entry(subscriber.gateway()).or_insert_with(|| {
                 let arrival = Semaphore::new(1);
-                subscriber.session.endpoint.send_with_permit(Event::Idle(subscriber.id), arrival.try_acquire(1));
+                subscriber
+                    .session
+                    .endpoint
+                    .send_with_permit(Event::Idle(subscriber.id), arrival.try_acquire(1));
                 arrival
             });
         }
@@ -135,7 +138,8 @@ impl SuspendedHost {
         stored: &dyn Recoverable,
         resumption: &Resumption,
     ) {
-        let id_of = |holder: &HolderId| host.state.borrow().subscribers.get(holder).map(|subscriber| subscriber.id);
+        let id_of =
+            |holder: &HolderId| host.state.borrow().subscribers.get(holder).map(|subscriber| subscriber.id);
         let still_held: BTreeMap<_, _> =
             resumption.holders.iter().filter_map(|(holder, held)| Some((id_of(holder)?, held))).collect();
         // The holder of each such message, and whether its subscription has resumed.
@@ -157,7 +161,8 @@ impl SuspendedHost {
         for Settled { offsets, settlement } in resumption.settlements.iter().rev() {
             let found: Vec<_> = missed.within(offsets.clone()).collect();
             missed.remove(offsets.clone());
-            newest_first.extend(found.into_iter().rev().map(|(offsets, holder)| (offsets, holder, *settlement)));
+            newest_first
+                .extend(found.into_iter().rev().map(|(offsets, holder)| (offsets, holder, *settlement)));
             reactor::yield_if_needed().await;
         }
         for (offsets, (holder, has_resumed), settlement) in newest_first.into_iter().rev() {

@@ -63,7 +63,10 @@ pub fn route<'a>(
         found.paused.is_some() || matching.any(|rule| rules::check_running(messaging, rule).is_err());
     let notes = [
         (exchange.is_internal, "The exchange is internal, so clients cannot publish to it."),
-        (found.invalid_delay.is_some(), "The publish would be refused, because its x-delay is malformed or too long."),
+        (
+            found.invalid_delay.is_some(),
+            "The publish would be refused, because its x-delay is malformed or too long.",
+        ),
         (is_delayed, "A delayed exchange holds the message until its x-delay has passed."),
         (
             is_paused,

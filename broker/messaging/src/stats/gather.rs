@@ -92,7 +92,8 @@ pub async fn queues(
     queues: &[Arc<QueueDefinition>],
 ) -> Gathered<Vec<Option<QueueReport>>> {
     let topology = messaging.topology();
-    let mut wanted: Vec<_> = yielding::collect(queues.iter().flat_map(|queue| topology.parts_of(queue))).await;
+    let mut wanted: Vec<_> =
+        yielding::collect(queues.iter().flat_map(|queue| topology.parts_of(queue))).await;
     let (mut reports, deadline) = (BTreeMap::new(), reactor::now() + limits::REPORT_TIMEOUT);
     let missing_nodes = loop {
         let asked = messaging.topology();

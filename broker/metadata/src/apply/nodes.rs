@@ -50,7 +50,8 @@ impl ImageBuilder<'_> {
     /// Stores `delay.headers.ignore=true` on the topics that have ignored those headers so far. A snapshot begins with
     /// its version, so it changes no topic.
     fn keep_ignoring_delay_headers(&mut self) -> Result<(), InconsistentMetadata> {
-        let stored = self.image.topics().map(|topic| &**topic).filter(|topic| !self.touched.contains_key(&topic.id));
+        let stored =
+            self.image.topics().map(|topic| &**topic).filter(|topic| !self.touched.contains_key(&topic.id));
         let touched = self.order.iter().filter_map(|id| self.touched.get(id));
         let ignores = |topic: &&Topic| {
             !topic.internal
@@ -59,7 +60,8 @@ impl ImageBuilder<'_> {
                 && topic.overrides.get("delay.enable").is_none_or(|value| !value.eq_ignore_ascii_case("true"))
         };
         let ids: Vec<Uuid> = stored.chain(touched).filter(ignores).map(|topic| topic.id).collect();
-        ids.into_iter().try_for_each(|id| self.apply_topic_config(id, topic_config::IGNORE_DELAY_HEADERS, Some("true")))
+        ids.into_iter()
+            .try_for_each(|id| self.apply_topic_config(id, topic_config::IGNORE_DELAY_HEADERS, Some("true")))
     }
 
     pub(super) fn set_roles(&mut self, node: NodeId, roles: NodeRoles) -> Result<(), InconsistentMetadata> {

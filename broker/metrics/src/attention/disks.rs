@@ -100,7 +100,8 @@ mod tests {
             let records_bytes = used(at_s) * 1_000_000;
             let usable_bytes = DISK_BYTES - records_bytes;
             let at_ms = at_s as i64 * 1000;
-            let sample = DiskSample { at_ms, usable_bytes, records_bytes, commit_log_bytes: 0, growth_limit_bytes };
+            let sample =
+                DiskSample { at_ms, usable_bytes, records_bytes, commit_log_bytes: 0, growth_limit_bytes };
             disk.observe(sample, 60_000)
         };
         (0..=seconds).step_by(5).map(sample).collect::<Vec<_>>().pop()?

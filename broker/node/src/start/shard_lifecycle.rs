@@ -60,8 +60,8 @@ use broker_shard::partition::Role;
 use broker_shard::shard::Shard;
 use broker_stomp::StompProtocol;
 use futures_util::future::{OptionFuture, join};
-use reactor::resource::PooledUsage;
 use reactor::injected_bugs::{InjectedBug, is_injected};
+use reactor::resource::PooledUsage;
 use reactor::{Priority, TcpListener};
 use storage::{
     Catalog, Disk, RecoveryReport, RetentionOutcome, SharedDirListing, StorageError, Store, StoreOptions,
@@ -69,9 +69,9 @@ use storage::{
 };
 use tracing::{error, info, warn};
 
-use super::pooled_budgets::PooledBudgets;
 use super::error::StartError;
 use super::log_exchange::ExchangeEnd;
+use super::pooled_budgets::PooledBudgets;
 use super::{async_marker, disk_watchdog, layout, moves, observe, producer_expiry, replicas};
 use crate::limits;
 
@@ -463,7 +463,8 @@ async fn run_retention(features: Rc<Features>) {
         while let Some(partition) = context.shard.partition_at(next) {
             next += 1;
             let now = context.shard.store.age_clock().now_for_records();
-            let expiry_limit = broker_features::queue::retention::local_expiry_limit(&features, &partition, now).await;
+            let expiry_limit =
+                broker_features::queue::retention::local_expiry_limit(&features, &partition, now).await;
             // Followers take their log start offset from the leader.
             if partition.leadership().role != Role::Leader && !is_injected(InjectedBug::FollowerRetention) {
                 reactor::yield_if_needed().await;
@@ -472,7 +473,11 @@ async fn run_retention(features: Rc<Features>) {
             let start = partition.log_start_offset();
             let dropped = context
                 .shard
-                .count_deletion(Reason::Retention, &partition, partition.log.apply_retention_with(now, expiry_limit))
+                .count_deletion(
+                    Reason::Retention,
+                    &partition,
+                    partition.log.apply_retention_with(now, expiry_limit),
+                )
                 .await;
             if partition.log_start_offset() > start {
                 partition.notify_followers();

@@ -120,7 +120,11 @@ pub(crate) async fn create_topic(
         if name == TRACE_TOPIC && queues == 1 && message_type.is_none() {
             access::topic_name(client, name, Operation::Write)?;
             propose_with(&control(client, &Session::INTERNAL), topic).await
-        } else if is_first_use { propose(client, CreateOnFirstUse(topic)).await } else { propose(client, topic).await }
+        } else if is_first_use {
+            propose(client, CreateOnFirstUse(topic)).await
+        } else {
+            propose(client, topic).await
+        }
     };
     match created {
         Err(error) if error.code != ErrorCode::TopicAlreadyExists => Err(Failure::new(

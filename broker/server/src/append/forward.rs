@@ -65,7 +65,12 @@ struct Batch {
 
 impl Forwards {
     /// Keeps the batch that has just resulted in `slot`, if it may have to be forwarded.
-    pub(super) fn note(&mut self, position: (usize, usize), batch: Option<(PartitionId, Bytes)>, slot: &Slot) {
+    pub(super) fn note(
+        &mut self,
+        position: (usize, usize),
+        batch: Option<(PartitionId, Bytes)>,
+        slot: &Slot,
+    ) {
         if (std::mem::take(&mut self.is_misdirected) || matches!(slot, Slot::Remote { .. }))
             && let Some((id, records)) = batch
         {
@@ -93,7 +98,9 @@ impl Forwards {
         let deadline = reactor::now() + context.shard.disk_timeout(APPEND_TIMEOUT);
         for chunk in batches.chunks(FORWARDS_IN_FLIGHT_MAX).take_while(|_| reactor::now() < deadline) {
             let timeout = deadline.since(reactor::now());
-            let calls = chunk.iter().map(|batch| reactor::timeout(timeout, batch.forward(context, client_key, request)));
+            let calls = chunk
+                .iter()
+                .map(|batch| reactor::timeout(timeout, batch.forward(context, client_key, request)));
             for (batch, result) in chunk.iter().zip(join_all(calls).await) {
                 if let Ok(Some(slot)) = result {
                     topics[batch.position.0].slots[batch.position.1].1 = slot;
@@ -105,7 +112,12 @@ impl Forwards {
 
 impl Batch {
     /// Sends the batch until it reaches a leader. Returns `None` if the original error stands.
-    async fn forward(&self, context: &Rc<Context>, client_key: ClientKey, request: &AppendRequest) -> Option<Slot> {
+    async fn forward(
+        &self,
+        context: &Rc<Context>,
+        client_key: ClientKey,
+        request: &AppendRequest,
+    ) -> Option<Slot> {
         let header = BatchHeader::peek(&self.records).ok()?;
         if request.verified.check(&header, self.id).is_err_and(|code| code != UNVERIFIED) {
             return None;
@@ -130,7 +142,9 @@ impl Batch {
                 };
                 match *rpc::call(context, leader.address, forwarded).await? {
                     ForwardResponse::Misdirected => {}
-                    ForwardResponse::Failed(code) => return Some(Slot::failed(ErrorCode::from_code(code)?.into())),
+                    ForwardResponse::Failed(code) => {
+                        return Some(Slot::failed(ErrorCode::from_code(code)?.into()));
+                    }
                     ForwardResponse::Appended { base_offset, append_time_ms, log_start_offset } => {
                         let appended = AppendSuccess { base_offset, append_time_ms, log_start_offset };
                         return Some(Slot::Done(Ok(appended)));
@@ -202,7 +216,8 @@ async fn append(context: &Rc<Context>, forwarded: ForwardRequest) -> ForwardResp
     };
     // No connection has this ID. The producer's ID and its client's key tell the senders apart.
     let client = (ClientKey::from_bits(forwarded.client_key), u64::MAX);
-    let mut staging = Staging::new(context, client, OversizePolicy::Fail, &RequestPermit::default(), &request);
+    let mut staging =
+        Staging::new(context, client, OversizePolicy::Fail, &RequestPermit::default(), &request);
     let slot = staging.stage(requested, Ok(target), Some(forwarded.batch), request.version).await;
     staging.send_remote().await;
     let Forwards { mut is_misdirected, calls, .. } = *staging.forwards.take().unwrap_or_default();
@@ -233,5 +248,10 @@ async fn verify(context: &Rc<Context>, shard: ShardId, id: PartitionId, txn: Txn
     let producer = txn.producer;
     let verifying = move |owner: Rc<Context>| async move { verify_partitions(&owner, txn, vec![id]).await };
     let verified = context.on_shard(shard, verifying).await;
-    TxnVerification::of_partition(context, producer, id, verified.unwrap_or(Err(ErrorCode::NotLeaderOrFollower)))
+    TxnVerification::of_partition(
+        context,
+        producer,
+        id,
+        verified.unwrap_or(Err(ErrorCode::NotLeaderOrFollower)),
+    )
 }

@@ -74,7 +74,9 @@ pub(crate) async fn reject_delays(
             if ReservedHeaders::of(name) == ReservedHeaders::DELAYS
                 && !parse_delay(name, value.unwrap_or_default(), now_ms).is_ok_and(|ms| ms <= slack_ms)
             {
-                return Err(AppendError::InvalidHeader(HeaderError::new((name, value), NO_DELAYS).to_string().into()));
+                return Err(AppendError::InvalidHeader(
+                    HeaderError::new((name, value), NO_DELAYS).to_string().into(),
+                ));
             }
         }
         budget.step().await;

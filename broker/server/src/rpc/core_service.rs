@@ -8,8 +8,8 @@ use broker_metrics::activity::NodeReport;
 use broker_metrics::attention::ReportMessage;
 use broker_shard::queues::{QueueRequest, QueueResponse};
 use broker_shard::rpc::{
-    BacklogRequest, ForwardRequest, ForwardResponse, HoldRequest, LagRequest, NodeReportRequest, OperationRequest, ServiceId, ShardRequest, ShardResponse,
-    TransferRequest, Unconsumed,
+    BacklogRequest, ForwardRequest, ForwardResponse, HoldRequest, LagRequest, NodeReportRequest,
+    OperationRequest, ServiceId, ShardRequest, ShardResponse, TransferRequest, Unconsumed,
 };
 use broker_shard::transactions::{MarkerRequest, MarkerResult, Stamp, VerifyRequest};
 use bytes::Bytes;

@@ -106,8 +106,9 @@ pub async fn call_leader_node<R: Request>(
     target: impl HasLeader,
     request: R,
 ) -> Option<R::Response> {
-    let is_same =
-        |called: Leader, current: Leader| called.address.node == current.address.node && called.epoch == current.epoch;
+    let is_same = |called: Leader, current: Leader| {
+        called.address.node == current.address.node && called.epoch == current.epoch
+    };
     call_leader_while(context, target, request, is_same).await
 }
 

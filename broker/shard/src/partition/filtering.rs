@@ -81,7 +81,9 @@ impl Partition {
         bytes_max: usize,
         filter: Option<&Filter>,
     ) -> ReadOutcome {
-        let is_plain = || !self.is_parking && self.cached_block(spec.fetch_offset).is_some_and(|block| !block.is_flagged);
+        let is_plain = || {
+            !self.is_parking && self.cached_block(spec.fetch_offset).is_some_and(|block| !block.is_flagged)
+        };
         if filter.is_none() && (spec.includes_hidden || is_plain()) {
             return self.read_stored(spec, spec.fetch_offset, bytes_max).await;
         }

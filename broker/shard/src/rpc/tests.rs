@@ -103,7 +103,10 @@ fn shard_responses_keep_their_format() {
     ];
     assert_variants!("shard_response", responses);
     let appended = ForwardResponse::Appended { base_offset: 1, append_time_ms: 2, log_start_offset: 3 };
-    assert_variants!("forward_response", [ForwardResponse::Misdirected, ForwardResponse::Failed(1), appended]);
+    assert_variants!(
+        "forward_response",
+        [ForwardResponse::Misdirected, ForwardResponse::Failed(1), appended]
+    );
 }
 
 #[test]
@@ -193,7 +196,16 @@ fn reports_keep_their_format() {
         DeadLetters, DiskFilling, FallingBehind, ForwardPaused, NearlyFull, NoConsumers, Rebalancing, Stuck,
     };
     assert_variants!("subject_kind", [Group, ShareGroup, Queue, MqttSession, MqttRule, Topic, Forward, Disk]);
-    let symptoms =
-        [DiskFilling, ForwardPaused, Stuck, Rebalancing, NearlyFull, NoConsumers, FallingBehind, DeadLetters, Symptom::DeadEnd];
+    let symptoms = [
+        DiskFilling,
+        ForwardPaused,
+        Stuck,
+        Rebalancing,
+        NearlyFull,
+        NoConsumers,
+        FallingBehind,
+        DeadLetters,
+        Symptom::DeadEnd,
+    ];
     assert_variants!("symptom", symptoms);
 }

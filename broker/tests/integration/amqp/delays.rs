@@ -52,8 +52,7 @@ fn delayed_exchange_rejects_a_delay_that_it_cannot_honor() {
 #[test]
 fn delivery_time_in_the_past_does_not_cancel_a_delay() {
     let node = start();
-    let send =
-        "SEND\ndestination:/amq/queue/jobs\nAMQ_SCHEDULED_DELAY:3600000\nAMQ_SCHEDULED_TIME:5\nreceipt:1\n\njob\0";
+    let send = "SEND\ndestination:/amq/queue/jobs\nAMQ_SCHEDULED_DELAY:3600000\nAMQ_SCHEDULED_TIME:5\nreceipt:1\n\njob\0";
     let response = node.stomp(&format!("{CONNECT_FRAME}{send}"), 2).remove(1);
     assert!(response.starts_with("RECEIPT"), "{response}");
     assert!(node.guest().get("jobs").is_none());

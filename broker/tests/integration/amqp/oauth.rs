@@ -11,7 +11,9 @@ use serde_json::json;
 use tempfile::NamedTempFile;
 
 use testkit::{Cli, eventually};
-use wire::amqp::method::{BasicConsume, BasicGet, BasicPublish, Method, ConnectionUpdateSecret, ExchangeDeclare, QueueBind};
+use wire::amqp::method::{
+    BasicConsume, BasicGet, BasicPublish, ConnectionUpdateSecret, ExchangeDeclare, Method, QueueBind,
+};
 use wire::amqp::properties::Properties;
 use wire::amqp::{Table, Value};
 

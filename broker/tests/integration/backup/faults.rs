@@ -33,7 +33,9 @@ fn schedule_keeps_its_newest_backups_all_manual_ones_and_the_objects_that_they_s
     let cli = cluster.cli();
     assert!(cli.json("backup list")[1]["added_bytes"].as_u64().unwrap() < 200_000);
     cli.ok("config set backup.keep=2 backup.interval.ms=200");
-    eventually_within(LONG_TIMEOUT, "the first scheduled backups are deleted", || ids(&cli).get(2) > Some(&4));
+    eventually_within(LONG_TIMEOUT, "the first scheduled backups are deleted", || {
+        ids(&cli).get(2) > Some(&4)
+    });
     cli.ok("config unset backup.interval.ms");
     cli.ok("backup wait");
     cli.ok("backup create --cluster");

@@ -17,7 +17,8 @@ fn await_dead_ends(cli: &Cli, expected: &[&str]) {
     eventually(&format!("the dead ends are {expected:?}"), || {
         let status = cli.json("status");
         let entries = status["attention"].as_array().unwrap().iter().filter(|it| it["symptom"] == "dead-end");
-        let describe = |it: &Value| format!("{}: {}", it["name"].as_str().unwrap(), it["detail"].as_str().unwrap());
+        let describe =
+            |it: &Value| format!("{}: {}", it["name"].as_str().unwrap(), it["detail"].as_str().unwrap());
         entries.map(describe).collect::<Vec<_>>() == expected
     });
 }
@@ -67,7 +68,9 @@ fn default_dead_letter_topic_suits_the_prefix_the_namespace_and_any_group_id() {
     }
     assert_eq!(cli.ok("topic list").lines().filter(|name| name.starts_with("dead-")).count(), groups.len());
     cli.ok("topic create dead-taken");
-    assert!(cli.fails("queue create taken --topic orders").contains("choose another with --dead-letter-topic"));
+    assert!(
+        cli.fails("queue create taken --topic orders").contains("choose another with --dead-letter-topic")
+    );
 }
 
 #[test]

@@ -69,7 +69,9 @@ fn consumers_never_get_a_parked_half_message() {
 
     pair.old.ok(&format!("topic create view -c view.source={PARKED} -c view.filter=tag='a'"));
     pair.old.ok(&format!("queue create workers --topic {PARKED} --from beginning"));
-    for options in [PARKED, "view", &format!("{PARKED} --group g"), &format!("{PARKED} --share-group workers")] {
+    for options in
+        [PARKED, "view", &format!("{PARKED} --group g"), &format!("{PARKED} --share-group workers")]
+    {
         assert_eq!(pair.old.ok(&format!("consume {options} -n 1")), "ordinary\n", "{options}");
     }
 

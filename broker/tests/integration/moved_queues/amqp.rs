@@ -5,12 +5,12 @@ use std::net::TcpStream;
 use std::ops::Range;
 
 use testkit::moves::move_to_next_shard;
-use wire::amqp::{Table, Value};
 use wire::amqp::method::{
     BasicAck, BasicConsume, BasicNack, BasicPublish, BasicQos, ChannelOpen, ConfirmSelect, Method,
     QueueDeclare, QueuePurge, TxCommit, TxSelect,
 };
 use wire::amqp::properties::{PERSISTENT, Properties};
+use wire::amqp::{Table, Value};
 use wire_client::amqp::{Incoming, Options, Session};
 
 use super::{Nodes, connect};
@@ -109,7 +109,9 @@ impl Channel {
     #[track_caller]
     fn counted_delivery(&mut self) -> (u64, u64, i64) {
         let incoming = self.receive();
-        let Method::BasicDeliver(deliver) = &incoming.method else { panic!("expected a delivery: {incoming:?}") };
+        let Method::BasicDeliver(deliver) = &incoming.method else {
+            panic!("expected a delivery: {incoming:?}")
+        };
         let headers = Properties::parse(&incoming.properties).unwrap().headers;
         let headers = headers.map(|headers| Table::decode(headers).unwrap()).unwrap_or_default();
         let count = headers.get("x-delivery-count").and_then(Value::as_integer).unwrap_or(0);
@@ -171,7 +173,8 @@ fn limits_of_zero_discard_nothing_for_a_waiting_consumer() {
     for count in [1, 3] {
         let nodes = Nodes::start(count, "AMQP");
         for limit in ["x-message-ttl", "x-max-length"] {
-            let mut publisher = Channel::publisher(nodes.port(0), [(limit, Table::default().with(limit, 0_i64))]);
+            let mut publisher =
+                Channel::publisher(nodes.port(0), [(limit, Table::default().with(limit, 0_i64))]);
             let mut consumer = Channel::open(nodes.port(1));
             consumer.call(BasicConsume { no_ack: true, ..consume(limit) });
             // The credit of a consumer follows the response to its subscription.

@@ -69,7 +69,10 @@ fn queue_is_described_during_its_moves() {
     assert_eq!(consumer.poll().len(), 3);
     assert_eq!(consumer.acknowledge(0..=0, ACCEPT), ErrorCode::None);
     let request = DescribeShareGroupOffsetsRequest {
-        groups: vec![DescribeShareGroupOffsetsRequestGroup { group_id: group.name.as_str().into(), topics: None }],
+        groups: vec![DescribeShareGroupOffsetsRequestGroup {
+            group_id: group.name.as_str().into(),
+            topics: None,
+        }],
     };
     while_moving(&broker, &group.topic, 1, || {
         for _ in 0..200 {

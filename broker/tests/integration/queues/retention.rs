@@ -8,7 +8,9 @@ use testkit::tiering::{FAST, TIERED, let_tiering_run, wait_for};
 use testkit::{Broker, Bucket, Cluster, LONG_TIMEOUT, eventually, eventually_within};
 use wire::kafka::ErrorCode;
 use wire::kafka::batch_builder::NewRecord;
-use wire::kafka::offset_commit::{OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic};
+use wire::kafka::offset_commit::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
 
 use super::lifecycle::log_start_offset;
 use super::{attempt, start_cluster};
@@ -18,12 +20,16 @@ const EIGHT_DAYS_MS: i64 = 8 * 86_400_000;
 
 /// Creates a topic with one partition, and returns a group on it that has no queue yet.
 fn topic(broker: &Broker, name: &str, configs: &[(&str, &str)]) -> ShareGroup {
-    let (bootstrap, topic_id) = (broker.bootstrap().to_owned(), create_topic(broker.bootstrap(), name, 1, configs));
+    let (bootstrap, topic_id) =
+        (broker.bootstrap().to_owned(), create_topic(broker.bootstrap(), name, 1, configs));
     ShareGroup { bootstrap, name: format!("{name}-workers"), topic: name.to_owned(), topic_id, partitions: 1 }
 }
 
 fn produce_expired(group: &ShareGroup, count: usize, value: &[u8]) {
-    group.produce_records(0, &vec![NewRecord { timestamp: now_ms() - EIGHT_DAYS_MS, ..new_record(value) }; count]);
+    group.produce_records(
+        0,
+        &vec![NewRecord { timestamp: now_ms() - EIGHT_DAYS_MS, ..new_record(value) }; count],
+    );
 }
 
 /// Waits until retention has deleted the records of a new topic without queues.
@@ -49,7 +55,11 @@ fn finish(group: &ShareGroup, last: i64) {
 /// Commits an offset of the consumer group `audit`.
 fn commit(group: &ShareGroup, committed_offset: i64) {
     let partitions = vec![OffsetCommitRequestPartition { committed_offset, ..Default::default() }];
-    let topics = vec![OffsetCommitRequestTopic { name: group.topic.as_str().into(), partitions, ..Default::default() }];
+    let topics = vec![OffsetCommitRequestTopic {
+        name: group.topic.as_str().into(),
+        partitions,
+        ..Default::default()
+    }];
     let request = OffsetCommitRequest { group_id: "audit".into(), topics, ..Default::default() };
     let audit = ShareGroup { name: "audit".to_owned(), ..group.clone() };
     eventually("the offset is committed", || {
@@ -128,8 +138,10 @@ fn explicit_retention_overtakes_a_queue() {
 #[test]
 fn consumer_group_holds_back_only_consumed_retention() {
     let nodes = start_cluster(&[CHECK_OFTEN]);
-    let (plain, group) =
-        (topic(&nodes[0], "plain", &[]), ShareGroup::create(&nodes[0], 1, &[("retention.consumed", "true")], &[]));
+    let (plain, group) = (
+        topic(&nodes[0], "plain", &[]),
+        ShareGroup::create(&nodes[0], 1, &[("retention.consumed", "true")], &[]),
+    );
     let at_leader = |group: &ShareGroup| ShareGroup { bootstrap: group.leader(0), ..group.clone() };
     commit(&plain, 0);
     produce_expired(&plain, 1, b"event");

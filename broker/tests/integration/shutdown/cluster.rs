@@ -92,7 +92,11 @@ fn only_the_batches_of_kafkajs_are_forwarded_to_the_leader() {
     let (cluster, leader) = start(&["cores=2"]);
     let connect = || Client::connect(cluster.nodes[(leader + 1) % 3].bootstrap());
     let numbered = |base_sequence| {
-        request(BatchBuilder::new(Codec::None).producer(Producer { id: 7, epoch: 0, base_sequence }), b"a", -1)
+        request(
+            BatchBuilder::new(Codec::None).producer(Producer { id: 7, epoch: 0, base_sequence }),
+            b"a",
+            -1,
+        )
     };
     let offsets = [0, 1, 1].map(|sequence| produce(&mut connect(), KAFKAJS, &numbered(sequence)));
     assert_eq!(offsets, [Ok(0), Ok(1), Ok(1)]);

@@ -27,9 +27,14 @@ fn topic_without_delays_rejects_records_that_must_wait() {
     let invalid = ["x-delay=soon", "x-delay=-1", "x-delay=99999999999999999999", "x-delay-level=19"];
     for configs in [&[][..], &[("durability", "memory")], &[("durability", "async")]] {
         let topic = Topic::create(&broker, configs);
-        for headers in [NEXT_HOUR, "x-delay=1", "x-delay-level=17", &future, &resent].into_iter().chain(invalid) {
+        for headers in
+            [NEXT_HOUR, "x-delay=1", "x-delay-level=17", &future, &resent].into_iter().chain(invalid)
+        {
             let message = topic.rejection(&["plain", &format!("early {headers}")]);
-            assert!(message.contains("delay.enable=true") && message.contains("delay.headers.ignore=true"), "{message}");
+            assert!(
+                message.contains("delay.enable=true") && message.contains("delay.headers.ignore=true"),
+                "{message}"
+            );
         }
         let forwarded = format!("forwarded x-deliver-at={} x-origin-offset=1", now_ms() + 900);
         topic.send(&["zero x-delay=0 x-delay-level=0", "past x-deliver-at=5", &forwarded]);
@@ -109,7 +114,8 @@ fn link_copies_records_with_delay_headers_and_the_setting() {
     pair.link("");
     for topic in ["ignoring", "strict"] {
         eventually("the record is copied", || {
-            pair.new.attempt(&format!("topic describe {topic}")).is_ok() && contents(&pair.new, topic) == "0:value"
+            pair.new.attempt(&format!("topic describe {topic}")).is_ok()
+                && contents(&pair.new, topic) == "0:value"
         });
     }
     pair.new.ok("link failover old -y");
@@ -121,7 +127,8 @@ fn produce_sends_no_delay_unless_it_can_check_the_topic() {
     let cluster = testkit::Cluster::secure(1, &[]);
     cluster.cli().ok("topic create t -c delay.headers.ignore=true");
     cluster.cli().ok("acl allow alice write --topic t");
-    for (cli, advice) in [(cluster.cli_as("alice"), "describe-configs"), (cluster.cli(), "delay.enable=true")] {
+    for (cli, advice) in [(cluster.cli_as("alice"), "describe-configs"), (cluster.cli(), "delay.enable=true")]
+    {
         let output = cli.run(&["produce", "t", "--delay", "1h"], "early");
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success() && error.contains(advice), "{error}");

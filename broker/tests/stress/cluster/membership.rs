@@ -92,7 +92,11 @@ fn standalone_node_expands_to_four_nodes_and_is_decommissioned() {
     others.iter().for_each(Broker::wait_ready);
     eventually("the topic has three replicas", || {
         let described = standalone.cli().json(&format!("topic describe {TOPIC}"));
-        described["partitions"].as_array().unwrap().iter().all(|it| it["replicas"].as_array().unwrap().len() == 3)
+        described["partitions"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .all(|it| it["replicas"].as_array().unwrap().len() == 3)
     });
     cluster_command_ok(&standalone, &["wait", "--nodes", "4"]);
     cluster_command_ok(&standalone, &["balance"]);

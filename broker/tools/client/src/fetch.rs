@@ -44,7 +44,11 @@ impl Fetch<'_> {
 
     /// Like [`Self::send`], but also returns parked half messages, which consumers do not get.
     pub fn inspect(&self, cluster: &mut Cluster, leader: i32) -> Result<Vec<PartitionData>, CliError> {
-        send(cluster, leader, &FetchRequest { include_parked: is_parking_topic(self.topic), ..self.request() })
+        send(
+            cluster,
+            leader,
+            &FetchRequest { include_parked: is_parking_topic(self.topic), ..self.request() },
+        )
     }
 
     /// Builds the request.

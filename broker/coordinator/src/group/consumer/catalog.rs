@@ -46,7 +46,8 @@ impl Catalog for MetadataImage {
     }
 
     fn has_share_settings(&self, group: &str) -> bool {
-        self.group_overrides(group).is_some_and(|overrides| overrides.keys().any(|name| is_share_setting(name)))
+        self.group_overrides(group)
+            .is_some_and(|overrides| overrides.keys().any(|name| is_share_setting(name)))
     }
 }
 

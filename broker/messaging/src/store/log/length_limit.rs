@@ -79,7 +79,10 @@ impl LogStore {
         self.wait_for_consumers(|| self.exceeds_limits(0, 0)).await?;
         // The consumers have credit for all messages, and only wait for a read, as after a move.
         let depth = self.share.machine().depth(0);
-        if self.has_demand() && self.ready_messages() <= self.credit.get() && depth.blocked + depth.in_backoff == 0 {
+        if self.has_demand()
+            && self.ready_messages() <= self.credit.get()
+            && depth.blocked + depth.in_backoff == 0
+        {
             return Ok(());
         }
         while self.exceeds_limits(0, 0) {

@@ -164,8 +164,9 @@ pub(crate) fn stateless_target(
     let id = PartitionId { topic: queue.topic()?, index: partition };
     // The state must record where the time to live of a new policy starts.
     let may_have_new_ttl = queue.settings.policy.is_some() && queue.settings.message_ttl_ms.is_some();
-    let needs_state =
-        length_limit::depends_on_consumers(&queue.settings) || may_have_new_ttl || skips_backlog(queue, partition);
+    let needs_state = length_limit::depends_on_consumers(&queue.settings)
+        || may_have_new_ttl
+        || skips_backlog(queue, partition);
     messaging.context.shard.partition(id).filter(|_| !needs_state)
 }
 

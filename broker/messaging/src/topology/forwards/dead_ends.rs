@@ -25,7 +25,8 @@ impl DeadEnds {
         let mut add = |subject: Subject, detail: String| {
             let since_ms = before.remove(&subject).unwrap_or_else(reactor::wall_clock_ms);
             self.0.insert(subject.clone(), since_ms);
-            report.add_finding(Finding { detail, ..Finding::new(Symptom::DeadEnd, subject, "", since_ms, 0) });
+            report
+                .add_finding(Finding { detail, ..Finding::new(Symptom::DeadEnd, subject, "", since_ms, 0) });
         };
         for vhost in topology.image.messaging().vhosts() {
             for queue in topology.queues(vhost) {

@@ -49,7 +49,12 @@ pub(super) async fn prepare(
     };
     let forwards =
         forwards.ok_or("one of its queues is loading, or has messages that wait to be forwarded")?;
-    Ok(Prepared { features: Rc::clone(features), partition: Rc::clone(partition), _forwards: forwards, paused: PausedHosts::default() })
+    Ok(Prepared {
+        features: Rc::clone(features),
+        partition: Rc::clone(partition),
+        _forwards: forwards,
+        paused: PausedHosts::default(),
+    })
 }
 
 impl Prepared {

@@ -97,8 +97,7 @@ pub(super) async fn run(
     // The clients of a saturated shard wait behind its backlog with or without a move.
     let timeout = limits::MOVE_DRAIN_TIMEOUT_MAX.min(limits::MOVE_DRAIN_TIMEOUT + 2 * probed_at.elapsed());
     let preparing = attempts.iter().map(|attempt| async {
-        let prepared =
-            reactor::timeout(limits::MOVE_PREPARE_TIMEOUT, prepare(&context, attempt)).await;
+        let prepared = reactor::timeout(limits::MOVE_PREPARE_TIMEOUT, prepare(&context, attempt)).await;
         let prepared =
             prepared.unwrap_or_else(|_| Err("the replica could not be prepared in time".to_owned()));
         prepared.map_err(|cause| attempt.fail(veto(cause))).ok()

@@ -11,7 +11,9 @@ use broker_metadata::access::forwards::{End, ForwardState};
 use broker_metadata::image::MetadataImage;
 use broker_metadata::topic_name;
 use broker_metadata::view::Access;
-use broker_operations::forwards::{Counts, DeadLetterTopic, Forward as Row, List, Status, Transfer, Transferred};
+use broker_operations::forwards::{
+    Counts, DeadLetterTopic, Forward as Row, List, Status, Transfer, Transferred,
+};
 use broker_operations::{Page, Reference};
 use broker_server::monitor::MONITOR_SHARD;
 use broker_server::operations::{Caller, Gathered, Reply, invalid};
@@ -30,7 +32,10 @@ pub(super) fn register(messaging: &Rc<Messaging>) {
     serve(messaging, None, list);
     serve(messaging, Some(Access::Describe), status);
     serve(messaging, None, transfer);
-    messaging.context.operations.serve(None, |caller, request| std::future::ready(dead_letter_topic(&caller, &request)));
+    messaging
+        .context
+        .operations
+        .serve(None, |caller, request| std::future::ready(dead_letter_topic(&caller, &request)));
     pauses::register(&messaging.context);
 }
 

@@ -63,6 +63,7 @@ impl Connections {
     /// Returns until when the Produce responses of a connection must wait, if they must.
     pub fn hold_for(&self, activity: &Activity) -> Option<reactor::Instant> {
         let until = self.held_until.get();
-        (activity.peer.forwarding.get() == ForwardingState::Enabled && reactor::now() < until).then_some(until)
+        (activity.peer.forwarding.get() == ForwardingState::Enabled && reactor::now() < until)
+            .then_some(until)
     }
 }

@@ -215,7 +215,9 @@ fn records_survive_leader_stop_while_both_followers_stall() {
             let old = leader();
             let followers = [1, 2].map(|step| (old + step) % 3);
             assert_eq!(produce(&mut client_for(old), 0).await, ErrorCode::None);
-            cluster.apply(move |sim, machines| followers.iter().for_each(|it| sim.pause(machines[*it]))).await;
+            cluster
+                .apply(move |sim, machines| followers.iter().for_each(|it| sim.pause(machines[*it])))
+                .await;
             let (mut client, mut accepted) = (client_for(old), 0);
             while accepted < 40 && send(&mut client, &large_request()).await == ErrorCode::None {
                 accepted += 1;
@@ -224,7 +226,9 @@ fn records_survive_leader_stop_while_both_followers_stall() {
             sleep(stop_delay).await;
             let resume = async {
                 sleep(15 * SECOND).await;
-                cluster.apply(move |sim, machines| followers.iter().for_each(|it| sim.resume(machines[*it]))).await;
+                cluster
+                    .apply(move |sim, machines| followers.iter().for_each(|it| sim.resume(machines[*it])))
+                    .await;
             };
             join(cluster.stop(old), resume).await;
             sleep(5 * SECOND).await;

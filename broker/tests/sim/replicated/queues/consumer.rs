@@ -287,8 +287,11 @@ impl Consumer {
         self.workload.shared.notice_response::<R>(sent, matches!(response, Ok(Ok(_))));
         let call = |(index, first)| {
             let last = history.borrow_mut().owners.after_response(node, self.name(), index);
-            let owners =
-                if self.workload.plan.is_fault_free { OwnerId::default()..=OwnerId::default() } else { first..=last };
+            let owners = if self.workload.plan.is_fault_free {
+                OwnerId::default()..=OwnerId::default()
+            } else {
+                first..=last
+            };
             (index, Call { sent, received: reactor::now(), owners })
         };
         (response.ok().and_then(Result::ok), before.into_iter().map(call).collect())
@@ -341,9 +344,11 @@ impl Consumer {
         let deliveries = history.groups[self.group].deliveries();
         // One expired lock fails all acknowledgements for its partition.
         let may_have_expired = |(position, _): &&(Position, Outcome)| {
-            deliveries[session.held[position].delivery].call.sent + self.lock() <= reactor::now() + LOCK_ROUNDING
+            deliveries[session.held[position].delivery].call.sent + self.lock()
+                <= reactor::now() + LOCK_ROUNDING
         };
-        let late: BTreeSet<i32> = due.iter().filter(may_have_expired).map(|(position, _)| position.0).collect();
+        let late: BTreeSet<i32> =
+            due.iter().filter(may_have_expired).map(|(position, _)| position.0).collect();
         for (position, outcome) in due.iter().copied() {
             let (code, held) = (codes.get(&position.0).copied(), session.held.get_mut(&position).unwrap());
             tracing::info!(group = self.name(), ?position, ?outcome, code, "acknowledged");

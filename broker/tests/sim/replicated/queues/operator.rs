@@ -230,9 +230,7 @@ async fn restart_group_repeatedly(workload: Rc<Workload>) {
                 reset_offsets(&workload, &mut client, &offsets).await;
             }
         }
-        workload.history.borrow_mut().groups[0]
-            .generations
-            .push(new_generation(&workload, &offsets));
+        workload.history.borrow_mut().groups[0].generations.push(new_generation(&workload, &offsets));
         resume(&workload, 0);
     }
 }

@@ -317,7 +317,8 @@ fn group_is_reset_after_unconfirmed_deletion(seed: u64, injected: Option<Injecte
         };
         let start = workload.within("the queue to be described", described).await;
         if start < deleted_end {
-            workload.fail(&format!("the queue starts at {start}, but a replica has deleted up to {deleted_end}"));
+            workload
+                .fail(&format!("the queue starts at {start}, but a replica has deleted up to {deleted_end}"));
         }
 
         // Records wait for their dead letters while the deposed leader can be elected again.

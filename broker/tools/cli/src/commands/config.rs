@@ -116,7 +116,11 @@ pub(crate) fn alter(target: &ConfigTarget, pairs: &[String], unset: &[String]) -
 }
 
 /// Like [`alter`], but returns the confirmation instead of printing it.
-pub(crate) fn alter_quietly(target: &ConfigTarget, pairs: &[String], unset: &[String]) -> Result<String, CliError> {
+pub(crate) fn alter_quietly(
+    target: &ConfigTarget,
+    pairs: &[String],
+    unset: &[String],
+) -> Result<String, CliError> {
     let set = pairs.iter().map(|text| {
         parse_key_value(text).map(|(key, value)| AlterableConfig {
             name: key.into(),

@@ -145,12 +145,15 @@ fn summarize_single_copies<'a>(
     out: &mut impl Write,
 ) -> Result<(usize, Vec<&'a str>), CliError> {
     let hosts = state.nodes.values().filter(|node| !node.is_voter_only).count();
-    let is_single = |it: &PartitionState| hosts > 1 && it.expected_isr == 1 && !it.is_internal && !it.is_in_memory;
+    let is_single =
+        |it: &PartitionState| hosts > 1 && it.expected_isr == 1 && !it.is_internal && !it.is_in_memory;
     let listed: BTreeSet<&str> =
         state.partitions.iter().filter(|it| is_single(it)).map(|it| it.topic.as_str()).collect();
     // One first partition can stand for those of many topics.
-    let is_mixed = |it: &&PartitionState| it.index == 0 && !is_single(it) && listed.contains(it.topic.as_str());
-    let count = state.count(|it| it.index == 0 && is_single(it)) + state.partitions.iter().filter(is_mixed).count();
+    let is_mixed =
+        |it: &&PartitionState| it.index == 0 && !is_single(it) && listed.contains(it.topic.as_str());
+    let count =
+        state.count(|it| it.index == 0 && is_single(it)) + state.partitions.iter().filter(is_mixed).count();
     let count = count.max(listed.len());
     let names: Vec<&str> = listed.into_iter().take(SINGLE_COPY_TOPICS_MAX).collect();
     if count > 0 {

@@ -540,7 +540,8 @@ pub async fn delete(
         };
         // The settings go last, so that a group never runs without them. A retry then finds only the settings.
         if (error_code == 0 || error_code == ErrorCode::GroupIdNotFound.code())
-            && let Some(command) = context.shard.with_image(|image| DeleteShareSettings::if_needed(image, &group))
+            && let Some(command) =
+                context.shard.with_image(|image| DeleteShareSettings::if_needed(image, &group))
         {
             let outcomes = Box::pin(request.control(context).propose(vec![command], Mode::Apply)).await;
             let is_done = outcomes.is_ok_and(|outcomes| outcomes.iter().all(Result::is_ok));

@@ -48,7 +48,11 @@ impl Message {
     /// Returns a hash of the publisher's virtual host, user and client ID.
     fn client(&self) -> u64 {
         let origin = &self.publication.origin;
-        BuildHasherDefault::<DefaultHasher>::default().hash_one((&origin.vhost, &self.user, &origin.client_id))
+        BuildHasherDefault::<DefaultHasher>::default().hash_one((
+            &origin.vhost,
+            &self.user,
+            &origin.client_id,
+        ))
     }
 
     /// Returns the memory that the topic occupies after this change, including the copy of its name in the key.
@@ -57,7 +61,11 @@ impl Message {
         if publication.payload.is_empty() {
             return 0;
         }
-        size_of::<(Self, Tally)>() + CLIENT_ENTRY_BYTES + publication.bytes() + publication.topic.len() + user.len()
+        size_of::<(Self, Tally)>()
+            + CLIENT_ENTRY_BYTES
+            + publication.bytes()
+            + publication.topic.len()
+            + user.len()
     }
 }
 

@@ -199,7 +199,8 @@ fn warn_of_misspellings(api: &mut Api<'_>, options: &AmqpQueueOptions) {
 fn queue_arguments(args: &AmqpQueueOptions, delivery_limit: Option<u32>) -> Value {
     let is_jms = args.kind.as_deref() == Some("jms");
     // An application that declares the queue too calls the default exchange by its empty name.
-    let exchange = args.dead_letter_exchange.as_deref().map(|name| if name == DEFAULT_EXCHANGE { "" } else { name });
+    let exchange =
+        args.dead_letter_exchange.as_deref().map(|name| if name == DEFAULT_EXCHANGE { "" } else { name });
     json!({
         "x-queue-type": if is_jms { Some("classic") } else { args.kind.as_deref() },
         "x-corelane-jms": is_jms.then_some(true),

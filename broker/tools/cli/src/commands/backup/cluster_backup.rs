@@ -145,7 +145,8 @@ fn list(url: Option<&str>) -> Result<(), CliError> {
         Some(url) => operation::call(&Browse { url: url.to_owned() }, "list backups")?,
         None => operation::call(&List {}, "list backups")?,
     };
-    let mut columns = vec!["cluster", "own", "id", "created", "scheduled", "topics", "size_bytes", "added_bytes"];
+    let mut columns =
+        vec!["cluster", "own", "id", "created", "scheduled", "topics", "size_bytes", "added_bytes"];
     columns.extend(backups.iter().any(|backup| backup.error.is_some()).then_some("error"));
     output::list(backups.iter().map(|backup| format_times(to_json(backup), &["created"])).collect(), &columns)
 }

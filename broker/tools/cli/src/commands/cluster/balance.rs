@@ -312,7 +312,9 @@ fn submit(server: &str, state: &ClusterState, reassignments: &[Reassignment<'_>]
         let request = AlterPartitionReassignmentsRequest {
             topics: topics.collect(),
             // The plan must not remove replicas that the controller has added since it was made.
-            allow_replication_factor_change: chunk.iter().any(|it| it.replicas.len() != it.current.replicas.len()),
+            allow_replication_factor_change: chunk
+                .iter()
+                .any(|it| it.replicas.len() != it.current.replicas.len()),
             ..Default::default()
         };
         let response = Connection::open(server)?.call(&request)?;
