@@ -115,7 +115,8 @@ fn permanent_offsets_leave_memory_for_other_groups() {
 
     world.client_key = ClientKey::new([1, 1, 1]);
     world.commit_many("kafka", 100);
-    let (token, unused) = (world.token(), Vec::from_iter((0..30).map(|group| group.to_string().into())));
+    let token = world.token();
+    let unused: Vec<_> = (0..30).map(|group| group.to_string().into()).collect();
     let outputs = world.coordinator.delete_groups(&Caller::default(), &unused, token, world.now);
     world.process_outputs(outputs);
     assert!(commit_permanent(&mut world, rejected, 2));

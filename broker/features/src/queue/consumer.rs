@@ -176,7 +176,7 @@ async fn acknowledge_locally(
     for (index, id, acknowledgements) in partitions {
         match apply(&features, &consumer, id, &acknowledgements) {
             Err(ErrorCode::NotLeaderOrFollower) => {
-                results.push((index, Handling::Returned(id, acknowledgements)))
+                results.push((index, Handling::Returned(id, acknowledgements)));
             }
             commit => commits.push((index, commit)),
         }

@@ -61,6 +61,8 @@ enum TransferError {
     MissingTopic(String),
     #[error("the dead-letter topic {0} does not have {ENABLE_SETTING}=true")]
     NotEnabled(String),
+    #[error("the group reads its own dead-letter topic {0}, so it would receive them again")]
+    Loop(String),
     #[error("the source records cannot be read: {0}")]
     Read(ErrorCode),
     #[error("the dead-letter topic cannot be written: {0}")]
@@ -221,6 +223,9 @@ async fn find_target(context: &Context, queue: &Queue, name: &str) -> Result<Par
     }
     let image = context.shard.image();
     let topic = image.topic(name).ok_or_else(|| TransferError::MissingTopic(name.to_owned()))?;
+    if topic.id == queue.partition.id.topic {
+        return Err(TransferError::Loop(name.to_owned()));
+    }
     if !topic.config.accepts_dead_letters {
         return Err(TransferError::NotEnabled(name.to_owned()));
     }

@@ -91,6 +91,29 @@ fn deleted_group_leaves_neither_settings_nor_a_forward() {
 }
 
 #[test]
+fn settings_without_a_group_can_be_deleted() {
+    let broker = Broker::start();
+    let cli = broker.cli();
+    cli.ok("config set --force --group gone share.record.lock.duration.ms=20000");
+    cli.ok("group delete gone");
+    assert!(cli.fails("config get --group gone").contains("does not exist"));
+}
+
+#[test]
+fn group_that_reads_its_dead_letter_topic_does_not_loop() {
+    let broker = Broker::start();
+    let cli = broker.cli();
+    cli.ok("topic create orders -p 1");
+    cli.ok("queue create billing --topic orders");
+    assert!(cli.fails("queue create billing --topic dlq.billing").contains("its own dead-letter topic"));
+
+    cli.ok_with_input("produce dlq.billing --partition 0", "poison");
+    cli.ok("consume dlq.billing --share-group billing -n 1 --ack reject");
+    eventually("the dead letter waits", || broker.log().contains("reads its own dead-letter topic"));
+    assert_eq!(cli.ok("consume dlq.billing --from beginning --exit"), "poison\n");
+}
+
+#[test]
 fn group_with_settings_outlives_its_topic_until_it_is_deleted() {
     let cluster = Cluster::start(1, &["offsets.retention.check.interval.ms=100"]);
     let cli = cluster.cli();

@@ -131,13 +131,13 @@ fn entry(finding: &Finding) -> Entry {
         client: optional(client),
         since_ms: *since_ms,
         count: *count,
-        summary: summarize(*symptom, *count),
+        summary: summarize(*symptom, subject.kind, *count),
         detail: optional(detail),
         command: CommandLine::from_arguments(&words).to_string(),
     }
 }
 
-fn summarize(symptom: Symptom, count: u64) -> String {
+fn summarize(symptom: Symptom, kind: SubjectKind, count: u64) -> String {
     let counted = |noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
     match symptom {
         Symptom::DiskFilling if count < 120 => format!("full in about {}", counted("second")),
@@ -147,6 +147,9 @@ fn summarize(symptom: Symptom, count: u64) -> String {
         Symptom::Stuck => format!("a stuck consumer holds up {}", counted("message")),
         Symptom::Rebalancing if count < 2 => "a rebalance does not finish".to_owned(),
         Symptom::Rebalancing => format!("keeps rebalancing, {count} times so far"),
+        Symptom::NearlyFull if matches!(kind, SubjectKind::Group | SubjectKind::ShareGroup) => {
+            format!("at or near its limit with {}, beyond which it loses the oldest", counted("message"))
+        }
         Symptom::NearlyFull => {
             format!("near its limit with {}, beyond which it discards new ones", counted("message"))
         }

@@ -43,7 +43,9 @@ pub(crate) fn run(command: &ClusterCommand) -> Result<(), CliError> {
                 return Err(CliError::Failed(format!("node {node} cannot be stopped safely: {reason}")));
             }
             match state.stop_blocker(*node, false) {
-                Some(reason) => format!("waiting cannot make it safer to stop node {node}: {reason}"),
+                Some(reason) => {
+                    format!("node {node} can be stopped, since waiting would not change this: {reason}")
+                }
                 None => format!("node {node} can be stopped safely"),
             }
         }

@@ -22,7 +22,7 @@ use super::group;
 use super::topic::{SOURCE_TOPIC, source_of_view};
 use crate::args::settings::ConfigCommand;
 
-const SOURCE_DEFAULT: i8 = 5;
+pub(super) const SOURCE_DEFAULT: i8 = 5;
 pub(super) const SOURCE_GROUP: i8 = 8;
 const SET: i8 = 0;
 const DELETE: i8 = 1;

@@ -13,9 +13,9 @@ use broker_client::error::CliError;
 use broker_client::offsets::Offsets;
 use broker_client::output::{self, pluralize};
 use broker_client::position::{Position, Target};
-use broker_client::progress;
 use broker_client::retry::with_retries;
 use broker_client::share_group::{self, GROUP_TYPE, ShareGroup};
+use broker_client::{progress, queue_settings};
 use broker_config::group::POP_METADATA_PREFIX;
 use serde_json::{Value, json};
 use wire::kafka::delete_groups::DeleteGroupsRequest;
@@ -50,7 +50,13 @@ pub(crate) fn run(command: &GroupCommand) -> Result<(), CliError> {
         GroupCommand::Describe { group, history } => describe(&mut cluster, group, *history),
         GroupCommand::Reset(args) => move_offsets(&mut cluster, args, None),
         GroupCommand::Delete { groups, yes } => {
-            groups.iter().try_for_each(|group| require(&mut cluster, group, SEE_LIST))?;
+            for group in groups {
+                // A group that 0.1.0 has deleted has left its settings behind.
+                let settings = queue_settings::fetch(&mut cluster, group).unwrap_or_default();
+                if settings.iter().all(|setting| setting.config_source != super::config::SOURCE_GROUP) {
+                    require(&mut cluster, group, SEE_LIST)?;
+                }
+            }
             output::confirm(*yes, &format!("Delete {} and all committed offsets?", groups.join(", ")))?;
             groups.iter().try_for_each(|group| delete(&mut cluster, group))
         }

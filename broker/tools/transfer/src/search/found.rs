@@ -5,6 +5,7 @@ use broker_client::json_record::{self, shown_field, with_bytes};
 use broker_client::position::format_time;
 use broker_client::record_id::RecordId;
 use broker_command_line::CommandLine;
+use broker_metadata::topic_name::PARKING_SUFFIX;
 use serde_json::{Value, json};
 use wire::kafka::query_records::{QueriedHeader, QueriedRecord, RecordState};
 use wire::kafka::record::{ControlRecord, Header, Record};
@@ -81,6 +82,11 @@ impl FoundRecord {
             )
     }
 
+    fn is_parked(&self) -> bool {
+        self.id.topic.ends_with(PARKING_SUFFIX)
+            && self.record.headers.iter().any(|header| header.key == HALF.as_bytes())
+    }
+
     /// Returns the record as in `consume --json`, with its ID and its state.
     pub fn to_json(&self) -> Value {
         let (record, known) = (&self.record, |number: i64| (number >= 0).then_some(number));
@@ -127,6 +133,9 @@ impl FoundRecord {
             .as_ref()
             .map_or_else(|| "a half message".to_owned(), |due| format!("a delayed record, due at {due},"));
         match self.state {
+            RecordState::Visible if self.is_parked() => {
+                format!("{id} is a parked half message. No consumer receives it unless it is redriven.")
+            }
             RecordState::Visible if related.offset >= 0 => {
                 format!("{id} is the delivered copy of {related}.")
             }

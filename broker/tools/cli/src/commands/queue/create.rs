@@ -115,7 +115,7 @@ fn create_share_group(
     let missing_topic = match args.dead_letter_topic.as_deref() {
         None | Some("") => None,
         Some(name) if args.topics.iter().any(|topic| topic == name) => {
-            let error = CliError::Usage(format!("{name} cannot be its own dead-letter topic"));
+            let error = own_dead_letter_topic(name);
             explain_default(&error);
             return Err(error);
         }
@@ -141,22 +141,7 @@ fn create_share_group(
         lift_backlog_limit(&mut router.cluster, id)?;
     }
     if let Some(name) = missing_topic {
-        let options = CreateTopicArgs {
-            names: Vec::new(),
-            partitions: -1,
-            replicas: -1,
-            // A dead letter may be the only copy of its record, and is larger than the record.
-            configs: vec![
-                format!("{ACCEPTS_DEAD_LETTERS}=true"),
-                "retention.ms=-1".to_owned(),
-                format!("max.message.bytes={}", i32::MAX),
-            ],
-            view_of: None,
-            filter: None,
-            if_not_exists: true,
-            dry_run: false,
-        };
-        topic::create(&mut router.cluster, name, &options).inspect_err(explain_default)?;
+        create_dead_letter_topic(&mut router.cluster, name).inspect_err(explain_default)?;
     }
     for (name, offsets) in starts {
         let Some(offsets) = offsets else {
@@ -169,8 +154,41 @@ fn create_share_group(
         router.retry(|router| share_group::set_start_offsets(&mut router.cluster, id, &offsets))?;
         let partitions = pluralize(offsets.len(), "partition");
         output::print_message(&format!("created a queue for group {id} on {name} with {partitions}"))?;
+        note_explicit_retention(&mut router.cluster, name);
     }
     Ok(())
+}
+
+fn create_dead_letter_topic(cluster: &mut Cluster, name: &str) -> Result<(), CliError> {
+    let options = CreateTopicArgs {
+        names: Vec::new(),
+        partitions: -1,
+        replicas: -1,
+        // A dead letter may be the only copy of its record, and is larger than the record.
+        configs: vec![
+            format!("{ACCEPTS_DEAD_LETTERS}=true"),
+            "retention.ms=-1".to_owned(),
+            format!("max.message.bytes={}", i32::MAX),
+        ],
+        view_of: None,
+        filter: None,
+        if_not_exists: true,
+        dry_run: false,
+    };
+    topic::create(cluster, name, &options)
+}
+
+/// Says so if a `retention.ms` that a user has set applies to the new queue, since only the default waits for it.
+fn note_explicit_retention(cluster: &mut Cluster, topic: &str) {
+    // The user may not be allowed to read the topic's settings.
+    let settings = configs::describe(cluster, &configs::config_target(topic)).unwrap_or_default();
+    let explicit =
+        settings.iter().find(|it| it.name == "retention.ms" && it.config_source != config::SOURCE_DEFAULT);
+    if let Some(retention_ms) = explicit.and_then(|it| it.value.as_deref()).filter(|value| *value != "-1") {
+        output::note(&output::sanitize(&format!(
+            "{topic} has retention.ms={retention_ms}, which also deletes records that the group has not finished"
+        )));
+    }
 }
 
 /// Adds a backoff and a dead-letter topic to options that name a topic, unless they or the group already decide on these.
@@ -208,8 +226,16 @@ fn with_defaults(
         && cluster.require_topics(&[name.as_str()]).is_err();
     if is_unfinished || !is_stored(DEAD_LETTER_TOPIC) {
         args.dead_letter_topic = Some(name);
+    } else if let Some(name) =
+        queue_settings::dead_letter_topic(&stored).filter(|name| args.topics.iter().any(|it| it == name))
+    {
+        return Err(own_dead_letter_topic(name));
     }
     Ok(args)
+}
+
+fn own_dead_letter_topic(name: &str) -> CliError {
+    CliError::Usage(format!("{name} cannot be its own dead-letter topic"))
 }
 
 /// Makes the group keep a backlog of any size, unless its settings already decide on that, or the broker has no such limit.
