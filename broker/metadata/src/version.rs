@@ -63,7 +63,7 @@ pub const WANTED_REPLICAS: Gate = Gate {
 pub const DEAD_END_FINDINGS: Gate =
     Gate { version: 28, feature: "Reporting dead-letter routes", is_used_by: |_| false };
 
-/// The call that passes a Kafka producer's batch on to its partition's leader.
+/// The calls that pass a Kafka producer's requests on to a partition's leader or a transaction's coordinator.
 pub const FORWARDED_PRODUCE: Gate =
     Gate { version: 28, feature: "Forwarding a producer's batches", is_used_by: |_| false };
 

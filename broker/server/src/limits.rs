@@ -144,6 +144,9 @@ pub const SHUTDOWN_AUTH_TIMEOUT: Duration = Duration::from_secs(1);
 pub const SHUTDOWN_DISMISSAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a shard holds its responses to those producers while another node closes their connections.
 pub const RESPONSE_HOLD_TIME: Duration = Duration::from_millis(500);
+/// How many overlapping holds precede the close if a producer is transactional. Before it waits for a Produce response
+/// again, it ends its transaction and adds partitions to the next, at a coordinator that may just have moved.
+pub const TRANSACTION_HOLD_ROUNDS: usize = 6;
 /// How many batches of one Produce request are forwarded at a time.
 pub const FORWARDS_IN_FLIGHT_MAX: usize = 64;
 /// The interval at which a forwarded batch looks for its partition's leader.

@@ -10,6 +10,7 @@ mod corruption;
 mod deletion;
 mod early_acks;
 mod filtering;
+mod handover;
 mod invisible_ranges;
 mod memory;
 mod mirror;
@@ -79,6 +80,7 @@ pub struct Partition {
     /// When a disk error was last logged for this partition.
     error_logged_at: Cell<Option<reactor::Instant>>,
     corruption: corruption::CorruptionState,
+    final_commit: handover::FinalCommit,
     early_acks: Cell<early_acks::EarlyAcks>,
     visibility: visibility::Visibility,
     invisible: invisible_ranges::InvisibleRanges,
@@ -205,6 +207,7 @@ impl Partition {
             verifications: RefCell::default(),
             error_logged_at: Cell::new(None),
             corruption: corruption::CorruptionState::default(),
+            final_commit: handover::FinalCommit::default(),
             invisible: invisible_ranges::InvisibleRanges::default(),
             tier: tiering::TierState::default(),
             moves: moves::MoveState::default(),
@@ -252,6 +255,7 @@ impl Partition {
             old.role != Role::Leader || old.epoch < new.epoch || new.role == Role::Removed,
             "invalid leadership transition to {new:?} from {old:?}"
         );
+        self.record_final_commit(old, new);
         self.log.fence(LeaderEpoch(new.epoch.0.saturating_add(i32::from(new.role == Role::Removed))));
         self.leader_status.take();
         self.early_acks.swap(&early_acks::EarlyAcks::starting_at(self.log.end_offset()));

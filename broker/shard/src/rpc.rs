@@ -14,7 +14,9 @@ use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::queues::{PartitionKey, QueueRequest, QueueResponse};
-use crate::transactions::{MarkerRequest, MarkerResult, Stamp, TxnContext, VerifyRequest};
+use crate::transactions::{
+    CoordinatorRequest, MarkerRequest, MarkerResult, Stamp, TxnContext, VerifyRequest,
+};
 
 /// A request from one shard to another, which may be on a different node.
 #[derive(Archive, Serialize, Deserialize, Debug)]
@@ -32,6 +34,7 @@ pub enum ShardRequest {
     FanOut(Box<FanOutRequest>),
     Forward(Box<ForwardRequest>),
     Hold(HoldRequest),
+    Coordinate(Box<CoordinatorRequest>),
 }
 
 /// The response to a [`ShardRequest`].
@@ -57,6 +60,7 @@ pub enum ShardResponse {
     FanOut(Vec<Bytes>),
     Forwarded(Box<ForwardResponse>),
     Held(()),
+    Coordinated(Result<(), i16>),
 }
 
 /// Identifies the layer of the broker that serves a request.

@@ -51,6 +51,23 @@ pub struct VerifyRequest {
     pub partitions: Vec<(String, i32)>,
 }
 
+/// A producer's request that has reached another node or shard than its coordinator. The sender has authorized it.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub struct CoordinatorRequest {
+    pub transaction: TxnContext,
+    pub change: TxnChange,
+}
+
+/// What a [`CoordinatorRequest`] does to its transaction.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub enum TxnChange {
+    /// Adds the partitions of these topics.
+    Add(Vec<(String, Vec<i32>)>),
+    End {
+        is_commit: bool,
+    },
+}
+
 /// A commit or abort marker, which ends a transaction.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy)]
 pub struct Marker {

@@ -15,7 +15,7 @@ use broker_metadata::view::{Operation, PartitionAccess, TopicRef};
 use broker_shard::budgets::permit::RequestPermit;
 use broker_shard::error_codes::AppendError;
 use broker_shard::partition::{Partition, Role};
-use broker_shard::rejected_batches::OversizePolicy;
+use broker_shard::rejected_batches::{BatchSequence, OversizePolicy};
 use broker_shard::rpc::{ForwardRequest, ForwardResponse};
 use broker_shard::shard::ResolvedPartition;
 use broker_shard::transactions::{TxnContext, TxnProducer, TxnProtocol};
@@ -140,12 +140,14 @@ impl Batch {
                     client_key: client_key.to_bits(),
                     transaction: transaction.clone(),
                 };
-                match *rpc::call(context, leader.address, forwarded).await? {
-                    ForwardResponse::Misdirected => {}
-                    ForwardResponse::Failed(code) => {
+                match rpc::call(context, leader.address, forwarded).await.map(|response| *response) {
+                    // The batch may have been stored, which only its sequence number would reveal.
+                    None if BatchSequence::from_header(&header).is_none() => return None,
+                    None | Some(ForwardResponse::Misdirected) => {}
+                    Some(ForwardResponse::Failed(code)) => {
                         return Some(Slot::failed(ErrorCode::from_code(code)?.into()));
                     }
-                    ForwardResponse::Appended { base_offset, append_time_ms, log_start_offset } => {
+                    Some(ForwardResponse::Appended { base_offset, append_time_ms, log_start_offset }) => {
                         let appended = AppendSuccess { base_offset, append_time_ms, log_start_offset };
                         return Some(Slot::Done(Ok(appended)));
                     }

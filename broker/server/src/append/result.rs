@@ -38,8 +38,10 @@ impl AppendFailure {
 impl AppendSuccess {
     pub(super) async fn wait(partition: &Partition, appended: AppendHandle) -> AppendResult {
         match partition.wait_for_acks(appended).await {
-            Ok(()) => Ok(AppendSuccess::new(partition, appended)),
-            Err(error) => Err(AppendFailure::new(partition, error)),
+            Err(error) if !partition.was_committed_before_handover(appended) => {
+                Err(AppendFailure::new(partition, error))
+            }
+            _ => Ok(AppendSuccess::new(partition, appended)),
         }
     }
 

@@ -11,14 +11,14 @@ use broker_shard::rpc::{
     BacklogRequest, ForwardRequest, ForwardResponse, HoldRequest, LagRequest, NodeReportRequest,
     OperationRequest, ServiceId, ShardRequest, ShardResponse, TransferRequest, Unconsumed,
 };
-use broker_shard::transactions::{MarkerRequest, MarkerResult, Stamp, VerifyRequest};
+use broker_shard::transactions::{CoordinatorRequest, MarkerRequest, MarkerResult, Stamp, VerifyRequest};
 use bytes::Bytes;
 
 use super::service::{Request, Service, Serving};
 use crate::append::{forward, transfer};
 use crate::context::Context;
 use crate::limits::RPC_METADATA_TIMEOUT;
-use crate::transactions::{markers, verification};
+use crate::transactions::{self, markers, verification};
 use crate::{monitor, operations};
 
 /// Serves transactions, queues, transfers, monitoring and administrative operations. Between nodes, it also carries
@@ -35,6 +35,7 @@ crate::rpc_requests! { CoreService:
     ShardRequest::Backlogs(BacklogRequest) => ShardResponse::Backlogs(Box<ReportMessage>),
     ShardRequest::Forward(ForwardRequest) => ShardResponse::Forwarded(Box<ForwardResponse>),
     ShardRequest::Hold(HoldRequest) => ShardResponse::Held(()),
+    ShardRequest::Coordinate(CoordinatorRequest) => ShardResponse::Coordinated(Result<(), i16>),
 }
 
 // The response is unboxed, so that callers can match on it.
@@ -85,6 +86,10 @@ impl Service for CoreService {
             }),
             ShardRequest::Forward(request) => Box::pin(async move {
                 Some(ShardResponse::Forwarded(Box::new(forward::serve(&context, *request).await?)))
+            }),
+            ShardRequest::Coordinate(request) => Box::pin(async move {
+                let result = transactions::forward::serve(&context, *request).await;
+                Some(ShardResponse::Coordinated(result.map_err(i16::from)))
             }),
             ShardRequest::Hold(HoldRequest) => {
                 context.connections.hold_responses();

@@ -4,6 +4,7 @@
 //! ([`verification`]) and receives [`markers`] from it. Both reach the other shard, on any node, through
 //! [`rpc`](crate::rpc).
 
+pub mod forward;
 pub mod markers;
 pub mod verification;
 

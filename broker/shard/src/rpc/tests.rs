@@ -8,7 +8,7 @@ use golden::assert_variants;
 use super::*;
 use crate::queues::{QueueCommand, QueueStamp, QueueStart, QueueStats, UnfinishedOffsets};
 use crate::share_state::{ChainId, ChainPart, StateRequest, StateResponse};
-use crate::transactions::{Marker, ObservedTxnState, TxnContext, TxnProducer, TxnProtocol};
+use crate::transactions::{Marker, ObservedTxnState, TxnChange, TxnContext, TxnProducer, TxnProtocol};
 
 const PARTITION: PartitionKey = PartitionKey { topic: [1; 16], index: 2 };
 const PRODUCER: TxnProducer = TxnProducer { id: 3, epoch: 4 };
@@ -38,6 +38,8 @@ fn shard_requests_keep_their_format() {
         client_key: 1,
         transaction: Some(transaction.clone()),
     };
+    let change = TxnChange::End { is_commit: true };
+    let coordinate = CoordinatorRequest { transaction: transaction.clone(), change };
     let requests = [
         ShardRequest::Verify(Box::new(VerifyRequest { transaction, partitions: vec![("t".to_owned(), 2)] })),
         ShardRequest::WriteMarker(Box::new(MarkerRequest {
@@ -59,6 +61,7 @@ fn shard_requests_keep_their_format() {
         ShardRequest::FanOut(Box::new(FanOutRequest { timeout_ms: 1, calls: vec![(vec![2, 3], bytes())] })),
         ShardRequest::Forward(Box::new(forward)),
         ShardRequest::Hold(HoldRequest),
+        ShardRequest::Coordinate(Box::new(coordinate)),
     ];
     assert_variants!("shard_request", requests);
     let services: [_; ServiceId::COUNT] =
@@ -100,6 +103,7 @@ fn shard_responses_keep_their_format() {
         ShardResponse::FanOut(vec![bytes(), Bytes::new()]),
         ShardResponse::Forwarded(Box::new(ForwardResponse::Misdirected)),
         ShardResponse::Held(()),
+        ShardResponse::Coordinated(Err(1)),
     ];
     assert_variants!("shard_response", responses);
     let appended = ForwardResponse::Appended { base_offset: 1, append_time_ms: 2, log_start_offset: 3 };
@@ -115,6 +119,8 @@ fn transaction_messages_keep_their_format() {
     let results =
         [MarkerResult::Committed, MarkerResult::NeedsConfirmation(OBSERVED), MarkerResult::Failed(1)];
     assert_variants!("marker_result", results);
+    let changes = [TxnChange::Add(vec![("t".to_owned(), vec![1, 2])]), TxnChange::End { is_commit: true }];
+    assert_variants!("txn_change", changes);
 }
 
 #[test]

@@ -1,18 +1,26 @@
 //! The planned stop of a cluster node: what it waits for, what it reports, and what its producers see.
 
-use std::io::Read as _;
+use std::io::{Read as _, Write as _};
 use std::time::Duration;
 
 use testkit::client::Client;
 use testkit::{Broker, Cluster, eventually, signal};
 use wire::kafka::ErrorCode;
+use wire::kafka::add_offsets_to_txn::AddOffsetsToTxnRequest;
+use wire::kafka::add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnTopic};
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
 use wire::kafka::compression::Codec;
+use wire::kafka::end_txn::EndTxnRequest;
+use wire::kafka::find_coordinator::FindCoordinatorRequest;
+use wire::kafka::init_producer_id::InitProducerIdRequest;
 use wire::kafka::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 
 const TOPIC: &str = "events";
 /// The version of Produce that KafkaJS sends.
 const KAFKAJS: i16 = 7;
+/// Its version of the requests to a transaction coordinator.
+const KAFKAJS_TXN: i16 = 1;
+const TXN_ID: &str = "payments";
 
 /// Starts three nodes with a topic of one partition. Returns the index of its leader too.
 fn start(settings: &[&str]) -> (Cluster, usize) {
@@ -45,6 +53,65 @@ fn produce(client: &mut Client, version: i16, request: &ProduceRequest) -> Resul
 
 fn values(node: &Broker) -> Vec<String> {
     node.cli().ok(&format!("consume {TOPIC} --exit")).lines().map(str::to_owned).collect()
+}
+
+fn find_coordinator() -> FindCoordinatorRequest {
+    FindCoordinatorRequest { key: TXN_ID.into(), key_type: 1, ..Default::default() }
+}
+
+/// Initializes the transactional producer. Returns the index of its coordinator too.
+fn init_transactions(cluster: &Cluster) -> (Producer, usize) {
+    let init = InitProducerIdRequest {
+        transactional_id: Some(TXN_ID.into()),
+        transaction_timeout_ms: 60_000,
+        producer_id: -1,
+        producer_epoch: -1,
+    };
+    let mut found = None;
+    eventually("the producer has an ID", || {
+        Client::connect(cluster.nodes[0].bootstrap()).call(2, &find_coordinator());
+        found = cluster.nodes.iter().enumerate().find_map(|(index, node)| {
+            let response = Client::connect(node.bootstrap()).call(1, &init);
+            let producer =
+                Producer { id: response.producer_id, epoch: response.producer_epoch, base_sequence: 0 };
+            (response.error_code == 0).then_some((producer, index))
+        });
+        found.is_some()
+    });
+    cluster.cli().ok("cluster wait");
+    found.unwrap()
+}
+
+fn commit(producer: Producer) -> EndTxnRequest {
+    EndTxnRequest {
+        transactional_id: TXN_ID.into(),
+        producer_id: producer.id,
+        producer_epoch: producer.epoch,
+        committed: true,
+    }
+}
+
+/// Commits a record in each partition as KafkaJS would, and expects no error. Returns `None` if the connection closes.
+fn transact(client: &mut Client, producer: Producer, partitions: i32) -> Option<()> {
+    let topic = AddPartitionsToTxnTopic { name: TOPIC.into(), partitions: (0..partitions).collect() };
+    let add = AddPartitionsToTxnRequest {
+        v3_and_below_transactional_id: TXN_ID.into(),
+        v3_and_below_producer_id: producer.id,
+        v3_and_below_producer_epoch: producer.epoch,
+        v3_and_below_topics: vec![topic],
+        ..Default::default()
+    };
+    let added = client.connection().call(KAFKAJS_TXN, &add).ok()?.results_by_topic_v3_and_below.remove(0);
+    assert!(added.results_by_partition.iter().all(|it| it.partition_error_code == 0), "{added:?}");
+    let mut batches = request(BatchBuilder::new(Codec::None).producer(producer).transactional(), b"a", -1);
+    batches.transactional_id = Some(TXN_ID.into());
+    let records = batches.topic_data[0].partition_data[0].records.clone();
+    batches.topic_data[0].partition_data =
+        (0..partitions).map(|index| PartitionProduceData { index, records: records.clone() }).collect();
+    let stored = client.connection().call(KAFKAJS, &batches).ok()?.responses.remove(0);
+    assert!(stored.partition_responses.iter().all(|it| it.error_code == 0), "{stored:?}");
+    assert_eq!(client.connection().call(KAFKAJS_TXN, &commit(producer)).ok()?.error_code, 0);
+    Some(())
 }
 
 #[test]
@@ -156,6 +223,62 @@ fn other_nodes_keep_kafkajs_waiting_while_a_stopping_node_closes_its_connection(
     assert!(wait > Duration::from_millis(250), "{wait:?}");
     drop(leaving);
     assert!(stopping.await_exit().success(), "{}", stopping.log_tail());
+}
+
+#[test]
+fn only_the_transactions_of_kafkajs_are_forwarded_to_the_coordinator() {
+    let (cluster, leader) = start(&["cores=2"]);
+    let (producer, coordinator) = init_transactions(&cluster);
+    let mut client = Client::connect(cluster.nodes[(coordinator + 1) % 3].bootstrap());
+    let add_offsets = AddOffsetsToTxnRequest {
+        transactional_id: TXN_ID.into(),
+        producer_id: producer.id,
+        producer_epoch: producer.epoch,
+        group_id: "billing".into(),
+    };
+    assert_eq!(client.call(KAFKAJS_TXN, &add_offsets).error_code, 0);
+    transact(&mut client, producer, 1).unwrap();
+    eventually("the record is committed", || values(&cluster.nodes[leader]) == ["a"]);
+    let fenced = commit(Producer { epoch: producer.epoch + 1, ..producer });
+    assert_eq!(client.call(KAFKAJS_TXN, &fenced).error_code, ErrorCode::InvalidProducerEpoch.code());
+    assert_eq!(client.call(KAFKAJS_TXN + 1, &commit(producer)).error_code, ErrorCode::NotCoordinator.code());
+    client.ping();
+    assert_eq!(client.call(KAFKAJS_TXN, &commit(producer)).error_code, ErrorCode::NotCoordinator.code());
+}
+
+#[test]
+fn stopping_coordinator_rejects_no_request_of_a_kafkajs_transaction() {
+    let mut cluster = Cluster::start(3, &["cores=2"]);
+    cluster.cli().ok(&format!("topic create {TOPIC} -p 12"));
+    let (mut producer, coordinator) = init_transactions(&cluster);
+    let mut stopping = cluster.nodes.remove(coordinator);
+    let mut client = Client::connect(stopping.bootstrap());
+    while transact(&mut client, producer, 12).is_some() {
+        producer.base_sequence += 1;
+        if producer.base_sequence == 3 {
+            signal("TERM", stopping.pid());
+        }
+    }
+    assert!(producer.base_sequence >= 3);
+    drop(client);
+    assert!(stopping.await_exit().success(), "{}", stopping.log_tail());
+}
+
+#[test]
+fn stopping_node_dismisses_kafkajs_that_has_only_looked_for_its_coordinator() {
+    let (mut cluster, _) = start(&[]);
+    init_transactions(&cluster);
+    let mut client = Client::connect(cluster.nodes[0].bootstrap());
+    client.call(2, &find_coordinator());
+    signal("TERM", cluster.nodes[0].pid());
+    assert_eq!(client.connection().stream_mut().read(&mut [0]).unwrap(), 0);
+    // A socket that is closed completely would respond to the first request with a reset, and fail the next write.
+    for _ in 0..2 {
+        std::thread::sleep(Duration::from_millis(100));
+        client.connection().stream_mut().write_all(&[0]).unwrap();
+    }
+    drop(client);
+    assert!(cluster.nodes[0].await_exit().success());
 }
 
 #[test]

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use broker_controller::ControlClient;
 use broker_controller::mutation_quota::MutationQuota;
 use broker_metadata::session::Session;
+use broker_metadata::version::FORWARDED_PRODUCE;
 use broker_metadata::view::Access;
-use broker_server::peer::Caller;
+use broker_server::peer::{Caller, ForwardingState};
 use broker_shard::budgets::permit::RequestPermit;
 use broker_shard::codec_yield::CodecYield;
 use bytes::Bytes;
@@ -102,6 +103,25 @@ impl IncomingRequest {
         let (key, client_id) =
             (self.client_key(context), self.header.client_id.as_deref().unwrap_or_default());
         (Caller { peer: &self.peer, session: &self.session, client_id, key }, &mut self.permit)
+    }
+
+    /// Returns whether this request of a producer may come from KafkaJS, which does not name itself. If so, its
+    /// connection gets [forwarding](broker_server::append::forward) and an orderly close.
+    pub fn detect_kafkajs(&self, context: &Context) -> bool {
+        let has_its_version = matches!(
+            (self.key, self.header.api_version),
+            (ApiKey::Produce, 7)
+                | (ApiKey::FindCoordinator, 2)
+                | (ApiKey::AddPartitionsToTxn | ApiKey::AddOffsetsToTxn | ApiKey::EndTxn, 1)
+        );
+        let state = &self.peer.forwarding;
+        let is_detected = has_its_version
+            && state.get() != ForwardingState::Needless
+            && context.shard.with_image(|image| FORWARDED_PRODUCE.is_open(image));
+        if is_detected && state.get() == ForwardingState::Undecided {
+            state.set(ForwardingState::Enabled);
+        }
+        is_detected
     }
 
     /// Returns the brokers that are advertised on the client's listener.

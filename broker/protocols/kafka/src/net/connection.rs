@@ -321,7 +321,7 @@ async fn write_responses(protocol: Rc<KafkaProtocol>, connection: Connection, qu
             };
             drop(next); // Release its memory charge, which can be large.
             // Other responses are not held, because a transactional producer awaits them before it sends its batches.
-            if is_produce && let Some(until) = context.connections.hold_for(activity) {
+            while is_produce && let Some(until) = context.connections.hold_for(activity) {
                 // Boxed to keep the future of every connection small.
                 Box::pin(reactor::sleep_until(until)).await;
             }

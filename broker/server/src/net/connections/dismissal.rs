@@ -12,7 +12,9 @@ use reactor::Shutdown;
 
 use super::{Activity, Connections};
 use crate::context::Context;
-use crate::limits::{RESPONSE_HOLD_TIME, SHUTDOWN_DISMISSAL_TIMEOUT, SHUTDOWN_POLL_INTERVAL};
+use crate::limits::{
+    RESPONSE_HOLD_TIME, SHUTDOWN_DISMISSAL_TIMEOUT, SHUTDOWN_POLL_INTERVAL, TRANSACTION_HOLD_ROUNDS,
+};
 use crate::peer::ForwardingState;
 use crate::rpc;
 
@@ -20,15 +22,19 @@ use crate::rpc;
 /// node's listeners must be closed, or the clients would connect again.
 pub async fn run(context: &Rc<Context>) {
     let is_forwarded = |activity: &&Rc<Activity>| activity.peer.forwarding.get() == ForwardingState::Enabled;
+    let rounds =
+        |activity: &Rc<Activity>| if activity.peer.is_producer.get() { TRANSACTION_HOLD_ROUNDS } else { 1 };
+    let rounds = context.connections.open.borrow().values().filter(is_forwarded).map(rounds).max();
+    for _ in 0..rounds.unwrap_or(0) {
+        let others =
+            rpc::live_shards(context).into_iter().filter(|shard| shard.node != context.address().node);
+        rpc::gather(context, others.map(|shard| (shard, HoldRequest)).collect(), RESPONSE_HOLD_TIME / 4)
+            .await;
+        // The calls that the other nodes had already responded to end meanwhile.
+        reactor::sleep(RESPONSE_HOLD_TIME / 2).await;
+    }
     let forwarded: Vec<_> =
         context.connections.open.borrow().values().filter(is_forwarded).map(Rc::downgrade).collect();
-    if forwarded.is_empty() {
-        return;
-    }
-    let others = rpc::live_shards(context).into_iter().filter(|shard| shard.node != context.address().node);
-    rpc::gather(context, others.map(|shard| (shard, HoldRequest)).collect(), RESPONSE_HOLD_TIME / 4).await;
-    // The calls that the other nodes had already responded to end meanwhile.
-    reactor::sleep(RESPONSE_HOLD_TIME / 2).await;
     for activity in forwarded.iter().filter_map(std::rc::Weak::upgrade) {
         activity.peer.forwarding.set(ForwardingState::Dismissed);
         activity.half_close_if_due();

@@ -32,6 +32,7 @@ pub async fn handle(
     context.check_not_isolated(&request.peer)?;
     if body.key_type == KEY_TYPE_TRANSACTION {
         request.peer.is_producer.set(true);
+        request.detect_kafkajs(context);
     }
     let is_topic_missing = {
         let image = context.shard.image();

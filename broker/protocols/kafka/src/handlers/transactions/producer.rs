@@ -6,6 +6,7 @@ use broker_coordinator::transaction::state::{Partitions, TxnRequest};
 use broker_coordinator::{partition_for, producer_ids};
 use broker_metadata::topic_name::OFFSETS_TOPIC;
 use broker_metadata::view::{Access, Operation, PartitionAccess, TopicRef};
+use broker_server::transactions::forward;
 use broker_shard::transactions::{TxnProducer, TxnProtocol};
 use wire::kafka::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 use wire::kafka::add_partitions_to_txn::{
@@ -213,13 +214,18 @@ async fn call_coordinator(
     // Older versions do not support `PRODUCER_FENCED` (KIP-588).
     let supports_fenced =
         request.header.api_version >= if request.key == ApiKey::InitProducerId { 4 } else { 2 };
-    match with_coordinator(context, id, move |runtime| async move {
-        runtime.handle(&transactional_id, &txn_request, client_key).await
+    let forwarded = request.detect_kafkajs(context).then(|| Box::new(txn_request.clone()));
+    let mut result = with_coordinator(context, id, move |runtime| async move {
+        runtime.handle(&transactional_id, &txn_request, client_key).await.map(|(writer, _)| writer)
     })
-    .await
-    {
+    .await;
+    if let Some(forwarded) = forwarded.filter(|_| result.is_err_and(forward::is_transient)) {
+        // Boxed to keep every connection's future small.
+        result = Box::pin(forward::run(context, id, *forwarded, client_key)).await.unwrap_or(result);
+    }
+    match result {
         Err(ErrorCode::ProducerFenced) if !supports_fenced => Err(ErrorCode::InvalidProducerEpoch),
-        other => other.map(|(writer, _)| writer),
+        other => other,
     }
 }
 

@@ -8,11 +8,9 @@ mod response;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_metadata::version::FORWARDED_PRODUCE;
 use broker_metadata::view::{Operation, PartitionAccess, TopicRef};
 use broker_server::append::forward::Forwarding;
 use broker_server::append::{AppendRequest, Pending, TopicKey, append};
-use broker_server::peer::ForwardingState;
 use broker_server::transactions::verification::TxnVerification;
 use broker_shard::Acks;
 use wire::kafka::ApiKey;
@@ -27,8 +25,6 @@ use crate::limits;
 
 /// The first version that identifies topics by ID.
 const TOPIC_ID_MIN_VERSION: i16 = 13;
-/// The version that KafkaJS sends.
-const KAFKAJS_VERSION: i16 = 7;
 
 /// A produce request whose batches are staged but may not be acknowledged yet.
 pub struct PendingProduce {
@@ -64,7 +60,9 @@ pub async fn stage_request(
         reach: context.reach(),
         version: request.header.api_version,
         verified,
-        forwarding: forwarding(context, request, &body),
+        forwarding: request
+            .detect_kafkajs(context)
+            .then(|| Forwarding { transactional_id: body.transactional_id.clone() }),
         arrived: request.arrived,
         frame_bytes: request.frame_bytes,
         quota_bytes,
@@ -102,21 +100,6 @@ impl PendingProduce {
         }
         Ok(Some(Response::encode(ApiKey::Produce, &self.header, &body, &mut [])))
     }
-}
-
-/// Returns the parameters for forwarding if the client may be KafkaJS, which does not name itself.
-fn forwarding(context: &Context, request: &IncomingRequest, body: &ProduceRequest) -> Option<Forwarding> {
-    let state = &request.peer.forwarding;
-    if request.header.api_version != KAFKAJS_VERSION
-        || state.get() == ForwardingState::Needless
-        || !context.shard.with_image(|image| FORWARDED_PRODUCE.is_open(image))
-    {
-        return None;
-    }
-    if state.get() == ForwardingState::Undecided {
-        state.set(ForwardingState::Enabled);
-    }
-    Some(Forwarding { transactional_id: body.transactional_id.clone() })
 }
 
 /// Completes an `acks=0` request. Fails if any append was rejected.

@@ -1,0 +1,103 @@
+//! Forwards requests to the transaction coordinator, for the producers whose [batches](crate::append::forward) are
+//! forwarded.
+//!
+//! KafkaJS adds the partitions of each broker separately, and mishandles an error like one for their batches. It does
+//! not retry `AddOffsetsToTxn` or `EndTxn` at all.
+
+use std::rc::Rc;
+
+use broker_coordinator::transaction::state::TxnRequest;
+use broker_shard::transactions::{CoordinatorRequest, TxnChange, TxnContext, TxnProducer};
+use reactor::resource::ClientKey;
+use wire::kafka::marker::TransactionResult;
+use wire::kafka::{ErrorCode, Str};
+
+use super::coordinator_partition;
+use crate::append::local::APPEND_TIMEOUT;
+use crate::context::Context;
+use crate::limits::FORWARD_RETRY_DELAY;
+use crate::rpc;
+
+/// Returns whether a request that has failed with `code` may succeed later, or at another coordinator.
+pub fn is_transient(code: ErrorCode) -> bool {
+    matches!(
+        code,
+        ErrorCode::NotCoordinator
+            | ErrorCode::CoordinatorNotAvailable
+            | ErrorCode::CoordinatorLoadInProgress
+            | ErrorCode::ConcurrentTransactions
+    )
+}
+
+/// Sends an authorized request of protocol version 1 to its coordinator, until the result is not
+/// [transient](is_transient). Takes a few seconds at most, and returns `None` if the original error stands.
+pub async fn run(
+    context: &Rc<Context>,
+    id: &str,
+    request: TxnRequest,
+    client_key: ClientKey,
+) -> Option<Result<TxnProducer, ErrorCode>> {
+    let (producer, protocol, change) = match request {
+        TxnRequest::Add(producer, partitions, protocol) => {
+            let topics =
+                partitions.into_iter().map(|(name, indexes)| (name.to_string(), Vec::from_iter(indexes)));
+            (producer, protocol, TxnChange::Add(topics.collect()))
+        }
+        TxnRequest::End(producer, outcome, protocol) => {
+            (producer, protocol, TxnChange::End { is_commit: outcome == TransactionResult::Commit })
+        }
+        _ => return None,
+    };
+    let transaction =
+        TxnContext { transactional_id: id.to_owned(), producer, protocol, client_key: client_key.to_bits() };
+    let request = CoordinatorRequest { transaction, change };
+    let result = reactor::timeout(context.shard.disk_timeout(APPEND_TIMEOUT), send(context, &request)).await;
+    Some(result.ok()??.map(|()| producer))
+}
+
+async fn send(context: &Rc<Context>, request: &CoordinatorRequest) -> Option<Result<(), ErrorCode>> {
+    while !context.is_isolated() {
+        let coordinator = {
+            let image = context.shard.image();
+            image.leader_address(coordinator_partition(&image, &request.transaction.transactional_id)?)
+        };
+        if let Some(coordinator) = coordinator {
+            match rpc::call(context, coordinator, request.clone()).await {
+                Some(Ok(())) => return Some(Ok(())),
+                Some(Err(code)) => {
+                    let code = ErrorCode::from_code(code)?;
+                    if !is_transient(code) {
+                        return Some(Err(code));
+                    }
+                }
+                // The request may still arrive. After a successful retry, it would end the next transaction.
+                None if matches!(request.change, TxnChange::End { .. }) => return None,
+                None => {}
+            }
+        }
+        reactor::sleep(FORWARD_RETRY_DELAY).await;
+    }
+    None
+}
+
+/// Handles a forwarded request on the coordinator's shard.
+pub(crate) async fn serve(context: &Context, request: CoordinatorRequest) -> Result<(), ErrorCode> {
+    let TxnContext { transactional_id, producer, protocol, client_key } = request.transaction;
+    let id = Str::from(transactional_id);
+    let runtime = coordinator_partition(&context.shard.image(), &id)
+        .and_then(|home| context.transactions.leaders.get(home.index))
+        .ok_or(ErrorCode::NotCoordinator)?;
+    let request = match request.change {
+        TxnChange::Add(topics) => {
+            let partitions =
+                topics.into_iter().map(|(name, indexes)| (name.into(), indexes.into_iter().collect()));
+            TxnRequest::Add(producer, partitions.collect(), protocol)
+        }
+        TxnChange::End { is_commit } => {
+            TxnRequest::End(producer, TransactionResult::from_wire(is_commit), protocol)
+        }
+    };
+    let handled = runtime.handle(&id, &request, ClientKey::from_bits(client_key));
+    let result = reactor::timeout(context.shard.disk_timeout(APPEND_TIMEOUT), handled).await;
+    result.unwrap_or(Err(ErrorCode::CoordinatorNotAvailable)).map(drop)
+}
