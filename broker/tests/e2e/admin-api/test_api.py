@@ -110,6 +110,8 @@ class Secured(ApiTest):
             rest = self.call(f"POST redrives/{source}", {"to": target, "cursor": first["cursor"]})
             self.assertEqual([first["redriven"], first["remaining"], rest["redriven"], rest["cursor"]], [1, 2, 2, None])
         self.call("PUT queues/kafka/retriers", {"topic": "retried"})
+        self.assertEqual(self.call("POST redrives/kafka/retriers")["redriven"], 0)
+        self.call("PUT queues/kafka/retriers", {"dead_letter_topic": ""})
         self.assertEqual(self.call("POST redrives/kafka/retriers")["revived"], 0)
         for source in "topics", "amqp", "kafka":
             self.call(f"POST redrives/{source}/missing", status=404)

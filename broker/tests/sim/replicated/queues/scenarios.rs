@@ -300,7 +300,8 @@ fn group_is_reset_after_unconfirmed_deletion(seed: u64, injected: Option<Injecte
     let plan = Plan { groups, deletes_consumed: true, ..Plan::plain(seed, 3) };
     run_plan(plan, injected, async |workload, faults| {
         let deleted_end =
-            workload.within("an unconfirmed deletion", cut_off_during_deletion(workload, faults)).await;
+            Box::pin(workload.within("an unconfirmed deletion", cut_off_during_deletion(workload, faults)))
+                .await;
         reset_offsets(workload, &mut workload.client(0, "resets"), &[0]).await;
         let generation = new_generation(workload, &[0]);
         workload.history.borrow_mut().groups[0].generations.push(generation);
