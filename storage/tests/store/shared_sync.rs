@@ -58,7 +58,8 @@ fn checkpoint_twice(options: &StoreOptions, count: u64) -> u64 {
     let options = options.clone();
     run(move || async move {
         let (store, report) = open(options, &specs(count)).await;
-        assert_eq!(report.bytes, 0, "nothing should be replayed: {report:?}");
+        // Housekeeping may have added an empty commit, which takes one block. A batch takes more.
+        assert!(report.bytes <= report.commits * 4096, "no batch should be replayed: {report:?}");
         check_all(&store, &specs(count), 2).await;
     });
     synced
