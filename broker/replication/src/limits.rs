@@ -14,7 +14,7 @@ use reactor::Knob;
 pub const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How often a shard confirms that its metadata is current.
 pub const METADATA_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// The same for a shard without partitions and clients.
+/// How often a shard without partitions and clients confirms that its metadata is current.
 pub const UNUSED_SHARD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How old a published status may be for that check. Two consecutive checks then see the cluster at most two intervals
 /// apart, which the expiry of a fenced node's routing lease assumes.

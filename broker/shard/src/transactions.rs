@@ -58,7 +58,7 @@ pub struct CoordinatorRequest {
     pub change: TxnChange,
 }
 
-/// What a [`CoordinatorRequest`] does to its transaction.
+/// The change that a [`CoordinatorRequest`] makes to its transaction.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub enum TxnChange {
     /// Adds the partitions of these topics.

@@ -64,7 +64,7 @@ impl UsageClass {
 
 /// The memory budget for producer state, shared by all partitions of a shard.
 pub struct ProducerBudget {
-    /// What the clients hold on this shard. Its limit is the shard's slice.
+    /// The memory that clients hold on this shard. Its limit is the shard's slice.
     pub(super) usage: ClientUsage,
     pooled: PooledUsage,
     rejected: LoggedCounter,

@@ -29,7 +29,7 @@ pub struct Consumer {
     pub name: Str,
 }
 
-/// What a shard has done with the acknowledgements for one partition.
+/// The outcome of one partition's acknowledgements on a shard.
 enum Handling {
     Decided(Result<(), ErrorCode>),
     /// The shard does not lead the partition, and has applied none of them.

@@ -21,7 +21,7 @@ use crate::limits::{
 };
 use crate::{HostedReplica, ReplicaManager};
 
-/// What the handover of a partition waits for. A greater value is further from the end.
+/// The stage of a partition's handover. A greater value is further from the end.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Wait {
     /// The leadership has ended with all records replicated, but the successor has not started yet.
@@ -60,7 +60,7 @@ struct StoppedNodes {
 }
 
 impl ReplicaManager {
-    /// Hands this shard's leaderships over at shutdown, and logs those that remain.
+    /// Hands this shard's leaderships over at shutdown, and logs the remaining ones.
     ///
     /// Returns `false` if the stop acts as a failure: acknowledged records exist only here, or the shard still leads a
     /// partition that running nodes could have taken over.
@@ -102,7 +102,7 @@ impl ReplicaManager {
         }
     }
 
-    /// Waits while the handovers make progress, and removes those that are done.
+    /// Waits while the handovers make progress, and removes the finished ones.
     async fn wait_for_handovers(&self, handovers: &mut Vec<Handover>) {
         let started = reactor::now();
         let (mut progressed_at, mut least_work, mut has_warned) = (started, usize::MAX, false);

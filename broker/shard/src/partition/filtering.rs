@@ -1,5 +1,5 @@
 //! Removes from a read the records that its consumer must not see: [hidden records](wire::kafka::hidden), the half
-//! messages in a parking topic, and those that do not match its [`Filter`].
+//! messages in a parking topic, and records that do not match its [`Filter`].
 //!
 //! The result depends only on the topic's name, the stored bytes and the filter, so every replica returns the same.
 //! Records keep their offsets and batches their codec, as after compaction. A batch without a visible record is left

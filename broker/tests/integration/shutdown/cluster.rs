@@ -18,7 +18,7 @@ use wire::kafka::produce::{PartitionProduceData, ProduceRequest, TopicProduceDat
 const TOPIC: &str = "events";
 /// The version of Produce that KafkaJS sends.
 const KAFKAJS: i16 = 7;
-/// Its version of the requests to a transaction coordinator.
+/// The version of KafkaJS's requests to a transaction coordinator.
 const KAFKAJS_TXN: i16 = 1;
 const TXN_ID: &str = "payments";
 
