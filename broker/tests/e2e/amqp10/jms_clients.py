@@ -11,12 +11,7 @@ from testkit.servers import JAVA
 
 from amqp10_harness import Amqp10Test, like_artemis
 
-LIBRARIES = (
-    "org.apache.qpid:qpid-jms-client:2.10.0",
-    "org.springframework:spring-jms:7.1.0",
-    "org.springframework:spring-context:7.1.0",
-    packages.JAVA_LOGGER_2,
-)
+LIBRARIES = (packages.QPID_JMS, *packages.SPRING_JMS, packages.JAVA_LOGGER_2)
 
 
 def command(main, directories=("jms",), libraries=LIBRARIES, java_options=(), **properties):

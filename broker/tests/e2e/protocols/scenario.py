@@ -150,11 +150,12 @@ class Scenario:
     def report(self):
         journals = self.workload.journals
         sent, acknowledged = sum(it.sent for it in journals), sum(len(it.acknowledged) for it in journals)
+        flows = [f"{acknowledged:,} of {sent:,} messages were acknowledged.", table(*self.workload.rows())]
         parts = [
             f"# Soak test ({self.options.mode}): {'FAILED' if self.failures else 'passed'}",
-            f"{self.minute:.0f} minutes with seed {self.options.seed}: {acknowledged:,} of {sent:,} messages acknowledged.",
+            f"{self.minute:.0f} minutes with seed {self.options.seed}.",
             *self.failures,
-            table(*self.workload.rows()),
+            *(flows if journals else []),
             *self.findings(),
             "![Resource use](resources.svg)",
             table(("Minute", "Event"), *((f"{minute:.1f}", text) for minute, text in self.events)),

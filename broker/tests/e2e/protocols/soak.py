@@ -17,6 +17,7 @@ from full_disk import FullDisk
 from moves import Moves
 from planned_restarts import PlannedRestarts
 from rolling_restart import RollingRestart
+from transactions import Transactions
 from upgrade import Upgrade
 
 MODES = {
@@ -25,6 +26,7 @@ MODES = {
     "planned-restarts": PlannedRestarts,
     "rolling-restart": RollingRestart,
     "full-disk": FullDisk,
+    "transactions": Transactions,
     "upgrade": Upgrade,
 }
 
@@ -34,6 +36,7 @@ def parse_options():
     parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--mode", choices=MODES, default="faults")
     parser.add_argument("--minutes", type=float, default=60)
+    parser.add_argument("--kills", type=int, default=50, help="replaces --minutes in the mode transactions")
     parser.add_argument("--upgrade-from", metavar="BINARY", help="start with this binary of the previous release")
     parser.add_argument("--rate", type=int, default=8, help="messages per second in each flow")
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32), help="repeats the choice of faults")

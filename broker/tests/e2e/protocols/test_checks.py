@@ -4,6 +4,7 @@ import unittest
 
 from testkit.adapters import REDELIVERED
 
+from attempts import COMMITTED, ROLLED_BACK, TARGETS, UNKNOWN, Attempts
 from resources import Resources, Sample
 from workload import Journal, body_of
 
@@ -38,6 +39,27 @@ class Checks(unittest.TestCase):
         self.assertEqual((len(journal.reordered()), journal.reordered(by_parity=True), journal.redelivered), (1, [], []))
         journal.record("worker", body_of(2), {"parity": 0, REDELIVERED: True})
         self.assertEqual((len(journal.reordered(by_parity=True)), len(journal.redelivered)), (1, 1))
+
+    def test_order_needs_exactly_one_complete_transaction_once_commits_are_atomic(self) -> None:
+        def violations(atomic_since: float, *transactions: tuple[str, tuple[int, int]]) -> list[str]:
+            attempts = Attempts(atomic_since)
+            attempts.acknowledge([7])
+            for number, (outcome, copies) in enumerate(transactions, 1):
+                attempts.begin(name := f"attempt-{number}", "worker", [7], started_at=number)
+                attempts.end(name, outcome)
+                for target, count in zip(TARGETS, copies, strict=True):
+                    for _ in range(count):
+                        attempts.record(target, f"7 {name}".encode())
+            return [line.partition(":")[0] for line in attempts.violations()]
+
+        whole, nothing = (COMMITTED, (1, 1)), (0, 0)
+        self.assertEqual(violations(0, (ROLLED_BACK, nothing), (UNKNOWN, nothing), (UNKNOWN, (1, 1))), [])
+        self.assertEqual(violations(0, (UNKNOWN, (1, 1)), whole), ["1 orders that were processed more than once"])
+        self.assertEqual(violations(0, (COMMITTED, (2, 1))), ["1 commits with missing or repeated outputs"])
+        self.assertEqual(violations(0, (ROLLED_BACK, (1, 1))), ["1 rollbacks that have taken effect"])
+        self.assertEqual(violations(0, (COMMITTED, nothing), whole), ["1 successful commits that lack outputs"])
+        self.assertEqual(violations(2, (UNKNOWN, (1, 0)), whole), [])
+        self.assertEqual(violations(2, (UNKNOWN, (1, 0))), ["1 lost outputs"])
 
     def test_steady_growth_is_not_level(self):
         resources = Resources()

@@ -4,6 +4,9 @@ All flows start on the previous release, and each node has an HTTP proxy of its 
 a random order. On the way, a node of each release is killed, and two nodes are rolled back: one after a kill, and one
 after a planned stop. Each step deletes a user, because only a raised cluster version may record that.
 
+The workers of the mode transactions run throughout. They must never lose an order, and their commits must be atomic
+once the cluster version has been raised.
+
 The run also fails if the cluster version can be raised beside a node of the previous release, or if that release does
 not exit with the documented error once the version has been raised.
 """
@@ -21,12 +24,16 @@ from testkit.ports import free_port
 from testkit.relay import in_background
 from testkit.servers import START_SECONDS, Server
 
-from scenario import Scenario
+from attempts import Attempts
+from scenario import Scenario, table
+from transacted_workers import TransactedWorkers
 
 # How often `run` calls `settle`. The steps share the minutes of the run equally.
 STEPS = 13
 # Longer than the session timeout, so that the other nodes take over from a killed one.
 OUTAGE_SECONDS = 5
+# The first cluster version whose commits are atomic.
+ATOMIC_COMMITS_VERSION = 28
 
 
 def newest_cluster_version(binary: Path) -> int:
@@ -53,6 +60,7 @@ class Upgrade(Scenario):
         self.old, self.new = ROOT / options.upgrade_from, Path(BINARY)
         self.old_version, self.new_version = map(newest_cluster_version, (self.old, self.new))
         self.steps = 0
+        self.workers = TransactedWorkers(self, Attempts(), pause_ms=50)
         self.proxies = {number: HttpProxy(node) for number, node in self.nodes.items()}
         for number, node in self.nodes.items():
             node.binary, node.http_address = self.old, self.proxies[number].address
@@ -92,6 +100,7 @@ class Upgrade(Scenario):
         self.start_later_flows()
         self.broker.cli("topic", "create", "webhooks", "--partitions", 3)
         self.start_flow(Http, "webhooks")
+        self.workers.start()
         self.expect_cluster_version(self.old_version)
         self.settle()
 
@@ -132,6 +141,7 @@ class Upgrade(Scenario):
     def settle(self) -> None:
         """Ends a step once every client has made progress with the current mix of releases."""
         self.heal()
+        self.workers.await_progress()
         self.broker.cli("user", "create", user := unique("user"))
         self.broker.cli("user", "delete", user)
         self.steps += 1
@@ -143,8 +153,18 @@ class Upgrade(Scenario):
     def expect_cluster_version(self, version: int) -> None:
         status = self.retry("cluster", "status")
         assert f"nodes, cluster version {version}\n" in status, status
+        if version >= ATOMIC_COMMITS_VERSION:
+            self.workers.attempts.atomic_since = min(self.workers.attempts.atomic_since, time.time())
+
+    def drain(self) -> None:
+        self.failures += self.workers.finish()
+        super().drain()
+
+    def findings(self) -> list[str]:
+        return [table(*self.workers.attempts.rows())]
 
     def close(self) -> None:
+        self.workers.stop()
         for number, proxy in self.proxies.items():
             proxy.kill()
             (self.options.out / f"http{number}.log").write_text(proxy.log_text())

@@ -15,6 +15,8 @@ KAFKA_RELEASE = "4.3.1"
 JAVA_LOGGER = "org.slf4j:slf4j-simple:1.7.36"
 # For libraries that use version 2 of SLF4J.
 JAVA_LOGGER_2 = "org.slf4j:slf4j-simple:2.0.17"
+QPID_JMS = "org.apache.qpid:qpid-jms-client:2.10.0"
+SPRING_JMS = ("org.springframework:spring-jms:7.1.0", "org.springframework:spring-context:7.1.0")
 
 POM = """<project xmlns="http://maven.apache.org/POM/4.0.0"><modelVersion>4.0.0</modelVersion>
 <groupId>corelane</groupId><artifactId>jars</artifactId><version>1</version><dependencies>
