@@ -33,6 +33,7 @@ use wire::kafka::compression::Codec;
 use wire::kafka::record::Record;
 use wire::kafka::{ErrorCode, Uuid};
 
+use super::dead_letter_path::Path;
 use super::discards::reason_for;
 use super::handle::Queue;
 use super::journal::now_ms;
@@ -63,6 +64,8 @@ enum TransferError {
     NotEnabled(String),
     #[error("the group reads its own dead-letter topic {0}, so it would receive them again")]
     Loop(String),
+    #[error("the records have already died in the dead-letter topic {0}, so they would circulate for ever")]
+    Cycle(String),
     #[error("the source records cannot be read: {0}")]
     Read(ErrorCode),
     #[error("the dead-letter topic cannot be written: {0}")]
@@ -191,6 +194,9 @@ async fn begin(
         sources: Vec::new(),
     };
     let batch = build_batch(context, queue, &transfer, true).await?;
+    if batch.sources.is_empty() && queue.machine.borrow().has_dead_letters() {
+        return Err(TransferError::Cycle(topic.to_owned()));
+    }
     transfer.sources.clone_from(&batch.sources);
     queue.check_open().map_err(|_| TransferError::Closed)?;
     queue.update(|machine| machine.begin_transfer(transfer.clone()));
@@ -251,11 +257,12 @@ async fn build_batch(
     transfer: &Transfer,
     is_new: bool,
 ) -> Result<DeadBatch, TransferError> {
-    let (source, message_bytes_max) = {
+    let (source, target_name, message_bytes_max) = {
         let image = context.shard.image();
         let source = image.topic_by_id(&queue.partition.id.topic).ok_or(TransferError::Closed)?;
         let target = image.topic_by_id(&Uuid(transfer.topic));
-        (source.name.clone(), target.map_or(0, |target| target.config.max_message_bytes as usize))
+        let target_name = target.map(|target| target.name.clone());
+        (source.name.clone(), target_name, target.map_or(0, |target| target.config.max_message_bytes as usize))
     };
     let producer = Producer { id: transfer.producer_id, epoch: transfer.producer_epoch, base_sequence: 0 };
     let mut builder = BatchBuilder::new(Codec::None).producer(producer);
@@ -281,10 +288,15 @@ async fn build_batch(
         }
         let record =
             records.binary_search_by_key(&letter.offset, |record| record.offset).ok().map(|at| &records[at]);
+        let path = Path::of(queue, record);
+        if is_new && target_name.as_ref().is_some_and(|name| path.returns_to(name)) {
+            continue;
+        }
         // An offset without a record was compacted away, and needs no dead letter.
         if is_deleted || record.is_some() {
             let copied = record.filter(|_| queue.config().copies_dead_records);
             let mut dead = DeadRecord::new(queue, &source, letter, copied);
+            dead.description.extend(path.into_header());
             if is_deleted && record.is_none() {
                 dead.omit("deleted");
             } else if empty_bytes + dead.bytes_max() > message_bytes_max

@@ -20,6 +20,7 @@ pub mod commands;
 mod consumed;
 pub mod consumer;
 mod consumer_offsets;
+mod dead_letter_path;
 pub(crate) mod dead_letters;
 mod delivery;
 mod discards;
