@@ -51,11 +51,12 @@ pub fn parking_topic(topic: &str) -> String {
 /// Returns the default name of a share group's dead-letter topic. `namespace` is the prefix of the group's namespace, or
 /// is empty, and `prefix` is the one that the broker requires.
 ///
-/// If the group ID has to be changed or shortened, the name ends in its hash, so that groups do not share a topic.
-pub fn dead_letter_topic(group: &str, namespace: &str, prefix: &str) -> String {
+/// If the group ID has to be changed or shortened, or the name `collides` with that of another topic, the name ends in the
+/// ID's hash, so that groups do not share a topic.
+pub fn dead_letter_topic(group: &str, namespace: &str, prefix: &str, collides: impl Fn(&str) -> bool) -> String {
     let prefix = if prefix.is_empty() { "dlq." } else { prefix };
     let name = format!("{namespace}{prefix}{}", group.strip_prefix(namespace).unwrap_or(group));
-    if check(&name).is_ok() {
+    if check(&name).is_ok() && !collides(&name) {
         return name;
     }
     let name = name.replace(|c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c), "-");

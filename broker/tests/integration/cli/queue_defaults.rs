@@ -114,6 +114,56 @@ fn group_that_reads_its_dead_letter_topic_does_not_loop() {
 }
 
 #[test]
+fn groups_that_read_each_others_dead_letters_do_not_loop() {
+    for groups in [&["a", "b"][..], &["a", "b", "c"]] {
+        let broker = Broker::start();
+        let cli = broker.cli();
+        let reject = |topic: &str, group: &str| {
+            cli.ok(&format!("consume {topic} --share-group {group} -n 1 --ack reject"))
+        };
+        cli.ok("topic create orders -p 1");
+        cli.ok("queue create a --topic orders");
+        cli.ok_with_input("produce orders", "poison");
+        let mut topic = "orders".to_owned();
+        for group in groups.iter().chain(&["a"]) {
+            cli.ok(&format!("queue create {group} --topic {topic}"));
+            assert_eq!(reject(&topic, group), "poison\n");
+            topic = format!("dlq.{group}");
+        }
+        broker.await_log("have already died in the dead-letter topic dlq.a");
+
+        // The waiting record delays no other dead letter, and follows its group to another topic.
+        let last = format!("dlq.{}", groups[groups.len() - 1]);
+        cli.ok_with_input(&format!("produce {last}"), "other");
+        reject(&last, "a");
+        assert_eq!(cli.ok("consume dlq.a --from beginning -n 2"), "poison\nother\n");
+        cli.ok("queue create a --dead-letter-topic dlq.final");
+        assert_eq!(cli.ok("consume dlq.final --from beginning -n 1"), "poison\n");
+    }
+}
+
+#[test]
+fn groups_whose_names_collide_get_different_dead_letter_topics() {
+    let broker = Broker::start();
+    let cli = broker.cli();
+    cli.ok("topic create orders -p 1");
+    for group in ["a.b", "a_b", "a_b", "a.b"] {
+        cli.ok(&format!("queue create {group} --topic orders"));
+    }
+    assert_eq!(cli.ok("topic list"), "dlq.a.b\ndlq.a_b-00017804\norders\n");
+    assert_eq!(dead_letter_topic(&cli, "a_b"), "dlq.a_b-00017804");
+}
+
+#[test]
+fn failed_creation_stores_no_settings() {
+    let broker = Broker::start();
+    let cli = broker.cli();
+    cli.ok("topic create orders dlq.a.b");
+    assert!(cli.fails("queue create billing --topic orders --dead-letter-topic dlq.a_b").contains("collides"));
+    assert!(cli.fails("config get --group billing").contains("does not exist"));
+}
+
+#[test]
 fn group_with_settings_outlives_its_topic_until_it_is_deleted() {
     let cluster = Cluster::start(1, &["offsets.retention.check.interval.ms=100"]);
     let cli = cluster.cli();

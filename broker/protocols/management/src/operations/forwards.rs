@@ -42,7 +42,8 @@ pub(super) fn register(messaging: &Rc<Messaging>) {
 fn dead_letter_topic(caller: &Caller, DeadLetterTopic { group }: &DeadLetterTopic) -> Reply<String> {
     let (image, prefix) = (caller.context.shard.image(), &caller.context.config.queue.dead_letter_prefix);
     image.view_for(&caller.session).authorize_group(group, Access::AlterConfigs)?;
-    Ok(topic_name::dead_letter_topic(group, image.namespaces().owner(group), prefix))
+    let collides = |name: &str| !image.has_topic(name) && image.colliding(name).is_some();
+    Ok(topic_name::dead_letter_topic(group, image.namespaces().owner(group), prefix, collides))
 }
 
 /// Returns a stored forward as an item of `forwards/list`.

@@ -73,7 +73,16 @@ pub(crate) fn run(command: &TopicCommand) -> Result<(), CliError> {
     }
 }
 
-pub(crate) fn create(cluster: &mut Cluster, name: &str, args: &CreateTopicArgs) -> Result<(), CliError> {
+fn create(cluster: &mut Cluster, name: &str, args: &CreateTopicArgs) -> Result<(), CliError> {
+    output::print_message(&create_quietly(cluster, name, args)?)
+}
+
+/// Like [`create`], but returns the confirmation instead of printing it.
+pub(crate) fn create_quietly(
+    cluster: &mut Cluster,
+    name: &str,
+    args: &CreateTopicArgs,
+) -> Result<String, CliError> {
     let config = |text: &String| {
         let (key, value) = config::parse_key_value(text)?;
         Ok(CreatableTopicConfig { name: Str::from(key), value: Some(Str::from(value)) })
@@ -99,7 +108,7 @@ pub(crate) fn create(cluster: &mut Cluster, name: &str, args: &CreateTopicArgs) 
         let response = cluster.bootstrap().call(&request)?;
         let result = CliError::single_result(response.topics)?;
         if args.if_not_exists && result.error_code == ErrorCode::TopicAlreadyExists.code() {
-            return output::print_message(&format!("{name} already exists"));
+            return Ok(format!("{name} already exists"));
         }
         let context = || format!("cannot create topic {name}");
         let outcome = CliError::check(context, result.error_code, result.error_message.as_deref());
@@ -112,7 +121,7 @@ pub(crate) fn create(cluster: &mut Cluster, name: &str, args: &CreateTopicArgs) 
         broker_transfer::search::check_broker_filter(source, filter);
     }
     let verb = if args.dry_run { "would create" } else { "created" };
-    output::print_message(&match (result.num_partitions, &args.view_of) {
+    Ok(match (result.num_partitions, &args.view_of) {
         (_, Some(source)) => format!("{verb} {name} as a view of {source}"),
         (count @ 1.., None) => format!("{verb} {name} with {}", pluralize(count as usize, "partition")),
         _ => format!("{verb} {name}"),

@@ -1,9 +1,11 @@
 //! `corelane queue create`: declares an AMQP queue, or sets up a share group with its settings, dead-letter topic and
 //! start offsets. The options decide which. If they suit both, an existing share group is changed.
 //!
-//! Every step for a share group is idempotent, so the command can be repeated after a failure. The start offsets come last,
-//! because they create the queues, which must not expire or deliver records under the wrong settings.
+//! For a share group, the later steps are validated before the first one changes anything. Every step is idempotent, so the
+//! command can be repeated after a failure. The start offsets come last, because they create the queues, which must not
+//! expire or deliver records under the wrong settings.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use broker_client::cluster::Cluster;
@@ -98,6 +100,11 @@ fn create_share_group(
             Target::Uniform(from).resolve(&mut router.cluster, &topic, None)
         })?;
         let is_new = !existing.as_ref().is_some_and(|group| group.has_queue_on(name));
+        if is_new && existing.as_ref().is_some_and(|group| !group.members.is_empty()) {
+            return Err(CliError::Failed(format!(
+                "cannot add {name} to group {id}: the group has active members; stop its consumers first"
+            )));
+        }
         if let Some(filter) = args.filter.as_deref().filter(|_| is_new) {
             broker_transfer::search::check_broker_filter(name, filter);
         }
@@ -130,6 +137,9 @@ fn create_share_group(
             "share group {id} exists; specify a --topic or a setting to change"
         )));
     }
+    if let Some(name) = missing_topic {
+        create_dead_letter_topic(&mut router.cluster, name, true).inspect_err(explain_default)?;
+    }
     if !pairs.is_empty() {
         config::alter(&queue_settings::target(id), &pairs, &[]).inspect_err(|error| {
             if matches!(error, CliError::Rejected { code, .. } if *code == ErrorCode::TopicAuthorizationFailed.code()) {
@@ -141,8 +151,18 @@ fn create_share_group(
         lift_backlog_limit(&mut router.cluster, id)?;
     }
     if let Some(name) = missing_topic {
-        create_dead_letter_topic(&mut router.cluster, name).inspect_err(explain_default)?;
+        let created = create_dead_letter_topic(&mut router.cluster, name, false).inspect_err(explain_default)?;
+        output::print_message(&created)?;
     }
+    create_queues(&mut router, id, starts)
+}
+
+/// Creates the group's queues on each topic that has start offsets.
+fn create_queues(
+    router: &mut Router,
+    id: &str,
+    starts: Vec<(&String, Option<BTreeMap<i32, i64>>)>,
+) -> Result<(), CliError> {
     for (name, offsets) in starts {
         let Some(offsets) = offsets else {
             output::print_message(&format!("group {id} already reads {name} and keeps its position"))?;
@@ -159,7 +179,7 @@ fn create_share_group(
     Ok(())
 }
 
-fn create_dead_letter_topic(cluster: &mut Cluster, name: &str) -> Result<(), CliError> {
+fn create_dead_letter_topic(cluster: &mut Cluster, name: &str, dry_run: bool) -> Result<String, CliError> {
     let options = CreateTopicArgs {
         names: Vec::new(),
         partitions: -1,
@@ -173,9 +193,9 @@ fn create_dead_letter_topic(cluster: &mut Cluster, name: &str) -> Result<(), Cli
         view_of: None,
         filter: None,
         if_not_exists: true,
-        dry_run: false,
+        dry_run,
     };
-    topic::create(cluster, name, &options)
+    topic::create_quietly(cluster, name, &options)
 }
 
 /// Says so if a `retention.ms` that a user has set applies to the new queue, since only the default waits for it.
@@ -218,7 +238,7 @@ fn with_defaults(
     let request = DeadLetterTopic { group: id.to_owned() };
     let name = match operation::call_on(cluster.bootstrap(), &request, "name the dead-letter topic") {
         // 0.1.0 lacks the operation. Any other cause also fails the change of the settings.
-        Err(CliError::Rejected { .. }) => topic_name::dead_letter_topic(id, "", ""),
+        Err(CliError::Rejected { .. }) => topic_name::dead_letter_topic(id, "", "", |_| false),
         other => other?,
     };
     // An earlier run may have stored the default, and failed to create its topic.
