@@ -83,7 +83,8 @@ class FullRestartDuringOutage(MqttTest):
             node.kill()
         start_all(others)
         for node in others:
-            self.channel(node, confirm=True).basic_publish("amq.topic", "devices.7.state", b"", PERSISTENT)
+            for key in ("devices.7.state", "devices.70.commands"):
+                self.channel(node, confirm=True).basic_publish("amq.topic", key, b"", PERSISTENT)
         keys, channel = ["devices.0.commands", "devices.69.commands", "jobs", "alerts"], self.channel(others[0])
         for key in keys:
             channel.basic_publish("amq.topic", key, key, PERSISTENT)

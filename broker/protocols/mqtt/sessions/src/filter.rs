@@ -61,7 +61,7 @@ impl<K: Ord, V> FilterIndex<K, V> {
         if self.leaves.insert((leaf, Some((key, filter))), value).is_some() {
             return;
         }
-        self.summary.insert(pattern);
+        self.summary.insert(pattern, self.changes.is_enabled);
         for branch in branches {
             let count = self.branches.entry(branch).or_default();
             *count += 1;

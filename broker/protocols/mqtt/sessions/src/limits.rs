@@ -164,6 +164,13 @@ pub(crate) const ROUTE_PAGE_KEYS: Knob = Knob::new("MQTT_ROUTE_PAGE_KEYS", 1_024
 pub(crate) const CHANGED_ROUTES_MAX: Knob = Knob::new("MQTT_CHANGED_ROUTES_MAX", 32 << 10, 4..32);
 /// The number of patterns, of 40 bytes each, that summarize the ordinary or the shared subscriptions of a coordinator.
 pub(crate) const SUMMARY_PATTERNS_MAX: Knob = Knob::new("MQTT_SUMMARY_PATTERNS_MAX", 64, 1..8);
+/// The number of distinct filters up to which a summary has their fingerprints, of 4 bytes each.
+pub(crate) const SUMMARY_FINGERPRINTS_MAX: Knob = Knob::new("MQTT_SUMMARY_FINGERPRINTS_MAX", 2_048, 2..32);
+/// The number of new filters per [`SUMMARY_PRUNE_INTERVAL_MS`] beyond which a summary omits its fingerprints. Each of them
+/// can cost a metadata commit.
+pub(crate) const SUMMARY_ADDITIONS_MAX: Knob = Knob::new("MQTT_SUMMARY_ADDITIONS_MAX", 128, 2..32);
+/// The number of wildcards in a pattern up to which fingerprints refine it. Each doubles the number of lookups.
+pub(crate) const SUMMARY_WILDCARDS_MAX: usize = 4;
 /// An unused pattern stays in the summary for one to two of these intervals.
 pub(crate) const SUMMARY_PRUNE_INTERVAL_MS: Knob =
     Knob::new("MQTT_SUMMARY_PRUNE_INTERVAL_MS", 30_000, 500..5_000);
