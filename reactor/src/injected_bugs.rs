@@ -397,6 +397,24 @@ pub enum InjectedBug {
     LostDeliveriesFreePrefetch,
     /// `tx.commit` succeeds although a failover has lost one of its acknowledgements.
     CommitIgnoresLostAcks,
+    /// A commit does not check that its targets have room.
+    CommitSkipsReservation,
+    /// A source confirms that it is prepared before that is stored.
+    PreparedBeforeCommit,
+    /// A prepared source rolls back after a time, without asking the anchor.
+    PreparedAbortsAlone,
+    /// An anchor appends the messages of a transaction before its intent is stored.
+    SendsBeforeIntent,
+    /// An intent forgets its messages before their targets have stored them.
+    IntentEndsBeforeSends,
+    /// A new host does not lock the messages that an intent settles.
+    IntentLocksNotRestored,
+    /// Each attempt to append the messages of an intent has a new producer ID.
+    IntentRepeatedAsNew,
+    /// The staged messages of a transaction are deleted from the log like consumed ones.
+    StagedSendsNotKept,
+    /// A commit without a response from its anchor is reported as a rollback.
+    UnknownCommitRolledBack,
     /// Local records are deleted once their remote pointer is committed, without waiting for its claim.
     TrimsBeforeClaim,
     /// An upload to the bucket that has failed is treated as stored.

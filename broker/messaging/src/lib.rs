@@ -13,6 +13,7 @@
 //! | `changes` | gateway | commits the changes of those two modules, and waits until every live node has them |
 //! | [`publish`] | gateway | routes messages, sends them to their hosts in batches, and reports confirms |
 //! | [`consume`] | gateway | consumers, prefetch and acknowledgements, across failovers |
+//! | [`transaction`] | gateway | commits sends and acknowledgements atomically |
 //! | [`host`] | host | a queue's consumers, and the order in which they are served |
 //! | `store` | host | a queue's messages: in a partition, in a stream or in memory |
 //! | [`temporary`] | all | tells every shard about temporary queues and their bindings |
@@ -42,6 +43,7 @@ pub mod stats;
 mod store;
 pub mod temporary;
 pub mod topology;
+pub mod transaction;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::{Rc, Weak};
@@ -76,6 +78,7 @@ pub struct Messaging {
     barrier: changes::Barrier,
     publishing: publish::Publishing,
     consuming: consume::Consuming,
+    idle_producers: transaction::IdleProducers,
     hosts: host::Hosts,
     read_cache: Rc<store::ReadCache>,
     temporary: temporary::Directory,
@@ -105,6 +108,7 @@ impl Messaging {
             barrier: changes::Barrier::default(),
             publishing: publish::Publishing::default(),
             consuming: consume::Consuming::default(),
+            idle_producers: transaction::IdleProducers::default(),
             hosts: host::Hosts::default(),
             read_cache: Rc::new(store::ReadCache::new(ledger.pool(Budget::MessagingReadCache).clone())),
             temporary: temporary::Directory::new(&context.node_wide),

@@ -141,6 +141,37 @@ pub(crate) const DEATHS_BYTES_MAX: usize = 32 << 10;
 /// The size of the `CC` keys that are copied to an entry of `x-death`.
 pub(crate) const DEATH_ROUTING_KEYS_BYTES_MAX: usize = 4 << 10;
 
+// Transactions.
+
+/// The size of a chunk of a transaction's messages, unless it has only one.
+pub(crate) const TRANSACTION_CHUNK_BYTES_MAX: reactor::Knob =
+    reactor::Knob::new("TRANSACTION_CHUNK_BYTES_MAX", 1 << 20, 512..8 << 10);
+/// The size of the chunks that an intent contains. Further ones are staged in a log, because queue state stays in memory.
+pub(crate) const TRANSACTION_INLINE_BYTES_MAX: reactor::Knob =
+    reactor::Knob::new("TRANSACTION_INLINE_BYTES_MAX", 256 << 10, 256..4 << 10);
+/// The number of chunks of one transaction. Each needs a producer epoch.
+pub(crate) const COMMIT_CHUNKS_MAX: usize = 16_000;
+/// The size of the batches of one chunk that are appended at the same time, unless there is only one.
+pub(crate) const COMMIT_BATCHES_BYTES_MAX: usize = 4 << 20;
+/// How long a gateway repeats each step of a commit.
+pub(crate) const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a gateway tries to tell the hosts about a rollback.
+pub(crate) const COMMIT_CLEANUP_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a length limit keeps room for a commit.
+pub(crate) const RESERVATION_LIFETIME: Duration = Duration::from_secs(5);
+/// How long a prepared source waits for the decision before it asks the anchor, which rolls an undecided commit back.
+pub(crate) const PREPARED_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long an anchor keeps the staged chunks of a silent gateway. It covers the two steps that precede the commit.
+pub(crate) const STAGING_TIMEOUT: Duration = COMMIT_TIMEOUT.saturating_mul(3);
+/// How long a host remembers the outcome of a commit at least. It is far above the time for which that is repeated.
+pub(crate) const ENDED_INTENT_LIFETIME: Duration = Duration::from_secs(600);
+/// The intents of one queue may use `queues.bytes` divided by this number. Further commits wait.
+pub(crate) const INTENTS_SHARE: usize = 16;
+/// The memory that a queue may use for intents, even if other queues have used up the budget.
+pub(crate) const INTENTS_BYTES_MIN: usize = 64 << 10;
+/// The delay before the MQTT copies of a transaction are sent again, which repeats them for some subscribers.
+pub(crate) const UNQUEUED_RETRY_DELAY: Duration = Duration::from_secs(5);
+
 // Consuming.
 
 /// The unsettled deliveries of one channel, whatever its prefetch limits are.

@@ -14,6 +14,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::consume::attachment::serve_recall;
 use crate::consume::protocol::{Recall, Recalled};
+use crate::transaction::protocol as commit;
 use crate::{Messaging, changes, consume, host, publish, stats, temporary};
 
 pub(crate) struct MessagingService;
@@ -27,6 +28,7 @@ pub(crate) enum Request {
     Temporary(temporary::Request),
     Stats(stats::Request),
     Barrier(changes::Request),
+    Commit(Box<commit::Request>),
 }
 
 #[derive(Archive, Serialize, Deserialize, Debug)]
@@ -38,6 +40,7 @@ pub(crate) enum Response {
     Temporary(temporary::Response),
     Stats(stats::Response),
     Barrier(()),
+    Commit(commit::Response),
 }
 
 broker_server::rpc_requests! { MessagingService:
@@ -48,6 +51,7 @@ broker_server::rpc_requests! { MessagingService:
     Request::Temporary(temporary::Request) => Response::Temporary(temporary::Response),
     Request::Stats(stats::Request) => Response::Stats(stats::Response),
     Request::Barrier(changes::Request) => Response::Barrier(()),
+    Request::Commit(commit::Request) => Response::Commit(commit::Response),
 }
 
 impl Service for MessagingService {
@@ -69,6 +73,9 @@ impl Service for MessagingService {
             }
             Request::Stats(request) => boxed(stats::serve(messaging, request).map(Response::Stats)),
             Request::Barrier(request) => boxed(changes::serve(messaging, request).map(Response::Barrier)),
+            Request::Commit(request) => {
+                boxed(host::intents::serve(messaging, *request).map(Response::Commit))
+            }
         })
     }
 }

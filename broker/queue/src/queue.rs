@@ -5,6 +5,7 @@ pub(crate) mod dead_letters;
 pub(crate) mod delivery;
 pub(crate) mod discards;
 pub(crate) mod groups;
+mod intents;
 pub(crate) mod persistence;
 mod quorum;
 mod restoration;
@@ -32,6 +33,7 @@ use crate::requeued::Requeued;
 use crate::ttl_history::TtlHistory;
 use dead_letters::Transfer;
 use discards::DiscardCause;
+use intents::Intents;
 
 /// A logical timestamp that orders the commands which create, reset and delete a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -186,6 +188,7 @@ pub struct Queue {
     dead_window: (i64, u64),
     transfer: Option<Transfer>,
     driver_state: Vec<u8>,
+    intents: Intents,
     annotations: Annotations,
     counts: StateCounts,
     counters: Counters,
@@ -252,6 +255,7 @@ impl Queue {
             dead_window: (i64::MIN, 0),
             transfer: None,
             driver_state: Vec::new(),
+            intents: Intents::default(),
             annotations: Annotations::default(),
             counts: StateCounts::default(),
             counters: Counters::default(),
@@ -383,6 +387,7 @@ impl Queue {
             + self.records.range_count() * 40
             + set_ranges * 24
             + self.driver_state.len()
+            + self.intents.memory_bytes()
             + self.annotations.memory_bytes()
             + self.requeued.memory_bytes()
             + self.keys.memory_bytes()

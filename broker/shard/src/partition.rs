@@ -298,7 +298,7 @@ impl Partition {
     }
 
     /// Returns an error if a client should not wait for the followers in their current state.
-    fn check_followers(&self, is_appended: bool) -> Result<(), AppendError> {
+    pub fn check_followers(&self, is_appended: bool) -> Result<(), AppendError> {
         match self.leader_status.borrow().as_ref().map(|status| status.isr_health.get()) {
             _ if self.status_is(|status| status.is_isolated.get()) => Err(AppendError::NotLeader),
             None | Some(IsrHealth::Healthy) => Ok(()),

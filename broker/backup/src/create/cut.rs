@@ -1,6 +1,6 @@
 //! Chooses the *cut*: the offset in each partition at which a backup ends.
 //!
-//! 1. Every shard holds its store, defers commits, and waits for the markers of earlier commits.
+//! 1. Every shard holds its store, defers commits, and waits for the markers and intents of earlier commits.
 //! 2. The leaders record their high watermarks: first of `__consumer_offsets`, then of `__share_group_state`, then of
 //!    all other topics. No committed offset or acknowledgement is therefore ahead of the records that led to it.
 //! 3. Every shard confirms that it has deferred commits throughout, and lets them proceed.
@@ -11,6 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker_config::ids::ShardAddress;
+use broker_messaging::Messaging;
+use broker_messaging::transaction::wait_for_commits;
 use broker_metadata::image::{MetadataImage, Topic};
 use broker_metadata::records::remote::RemotePointer;
 use broker_metadata::topic_name::{OFFSETS_TOPIC, SHARE_TOPIC, TRANSACTIONS_TOPIC};
@@ -172,6 +174,13 @@ pub(crate) async fn defer_commits(context: &Context) -> Result<Deferring> {
         .await
         .unwrap_or(Err(ErrorCode::RequestTimedOut))
         .map_err(|code| failed(format!("A transaction coordinator cannot complete its commits: {code}")))?;
+    if let Some(messaging) = context.services.get::<Messaging>()
+        && reactor::timeout(limit, wait_for_commits(&messaging)).await.ok() != Some(true)
+    {
+        return Err(failed(
+            "A queue cannot complete the commits of its transactions. See `corelane status`.",
+        ));
+    }
     Ok(Deferring { coordinators: runtimes.len(), image_version: context.shard.image_version() })
 }
 

@@ -34,6 +34,13 @@ impl CommitDeferral {
         self.until.take().is_some_and(|until| reactor::now() < until)
     }
 
+    /// Waits for as long as commits are deferred.
+    pub async fn wait_until_ended(&self) {
+        while let Some(until) = self.until.get().filter(|until| reactor::now() < *until) {
+            let _ = reactor::timeout(until.since(reactor::now()), self.ended.notified()).await;
+        }
+    }
+
     /// Returns the deadline of the deferral if it applies to `request` now.
     pub(super) fn deadline_for(&self, request: &TxnRequest) -> Option<Instant> {
         self.until.get().filter(|until| {
@@ -45,8 +52,8 @@ impl CommitDeferral {
 
     /// Waits for as long as `request` is deferred.
     pub(super) async fn wait(&self, request: &TxnRequest) {
-        while let Some(until) = self.deadline_for(request) {
-            let _ = reactor::timeout(until.since(reactor::now()), self.ended.notified()).await;
+        if self.deadline_for(request).is_some() {
+            self.wait_until_ended().await;
         }
     }
 }

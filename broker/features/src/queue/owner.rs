@@ -209,10 +209,14 @@ impl Owner {
             self.journal.start_write().await;
             // A closed owner has dropped its queues, and must not write a snapshot without them.
             self.journal.check_open().ok()?;
-            let is_snapshot = update_bytes > QUEUE_SNAPSHOT_AFTER_BYTES_MIN.count().max(2 * snapshot_bytes);
-            let (write, queues) = (self.encode(is_snapshot), self.queues());
+            // Intents count as updates, so that a snapshot frees the coordinator's memory once they have ended.
+            let queues = self.queues();
+            let intent_bytes: usize = queues.iter().map(|queue| queue.machine.borrow().intent_bytes()).sum();
+            let is_snapshot = update_bytes
+                > QUEUE_SNAPSHOT_AFTER_BYTES_MIN.count().max(2 * (snapshot_bytes + intent_bytes));
+            let write = self.encode(is_snapshot);
             let kind = if is_snapshot {
-                (snapshot_bytes, update_bytes) = (write.len(), 0);
+                (snapshot_bytes, update_bytes) = (write.len() - intent_bytes, intent_bytes);
                 WriteKind::Snapshot { has_queues: !queues.is_empty() }
             } else {
                 update_bytes += write.len();

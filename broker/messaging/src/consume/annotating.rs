@@ -1,5 +1,7 @@
 //! Sends the annotations of an AMQP 1.0 outcome to the host of their message, ahead of its settlement.
 
+use std::rc::Rc;
+
 use broker_ledger::Budget;
 use wire::amqp::{Exception, ReplyCode};
 use wire_amqp10::{Map, annotations};
@@ -25,7 +27,7 @@ impl Channel {
     }
 
     fn send_annotations(&self, receipt: Receipt, added: &Map) -> Result<(), Exception> {
-        let (state, id) = (self.state.borrow(), receipt.subscription);
+        let (state, id) = (&mut *self.state.borrow_mut(), receipt.subscription);
         let Some(subscription) = state.subscriptions.get(&id).filter(|it| !it.is_lost) else { return Ok(()) };
         let encoded = annotations::encode(added.items()).ok_or_else(|| {
             ReplyCode::SyntaxError
@@ -45,6 +47,7 @@ impl Channel {
             memory.ok_or_else(|| AnnotationError::NoMemory.to_exception())?,
         );
         subscription.route.send(Command::Annotate(id, Box::new(annotated)));
+        state.unsynchronized.insert(attachment.part, Rc::clone(attachment));
         Ok(())
     }
 }

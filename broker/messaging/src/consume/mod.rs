@@ -19,6 +19,7 @@ pub(crate) mod protocol;
 pub(crate) mod retry;
 mod session;
 mod settlement_log;
+mod sources;
 mod subscribe;
 
 use std::cell::{Cell, OnceCell, RefCell};

@@ -1,8 +1,10 @@
 //! Waits for the host of a queue through a failover.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use broker_metadata::messaging::queue::QueueDefinition;
+use futures_util::future::select;
 use wire::amqp::{Exception, ReplyCode};
 
 use crate::Messaging;
@@ -21,6 +23,11 @@ impl Backoff {
     pub(crate) async fn wait(&mut self) {
         reactor::sleep(self.0).await;
         self.0 = (self.0 * 2).min(HOST_RETRY_PAUSE_MAX);
+    }
+
+    /// Like [`Self::wait`], but a change of the topology ends the pause.
+    pub(crate) async fn wait_for_change(&mut self, messaging: &Messaging) {
+        select(pin!(self.wait()), pin!(messaging.topology_changed())).await;
     }
 }
 

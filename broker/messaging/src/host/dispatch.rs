@@ -420,7 +420,7 @@ impl Dispatcher<'_> {
         {
             return;
         }
-        if self.store.has_paused_backlog() {
+        if self.store.has_paused_backlog() || self.host.intents.has_unfinished() {
             return self.host.state.borrow_mut().lifetime.keep_until(reactor::now() + HOST_RETRY_PAUSE_MAX);
         }
         if self.is_needed_for_dead_letters() {

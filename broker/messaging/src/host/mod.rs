@@ -9,6 +9,7 @@ pub mod backlog;
 pub(crate) mod browse;
 mod dispatch;
 mod gauges;
+pub(crate) mod intents;
 mod lifetime;
 pub(crate) mod metrics;
 pub mod moves;
@@ -196,6 +197,7 @@ pub(crate) async fn store_batch(
     batch: Bytes,
     client: ClientKey,
     may_ack_early: bool,
+    reservation: Option<i64>,
 ) -> Result<(), StoreError> {
     let host = registry::host(messaging, part)?;
     if host.store().is_none() {
@@ -217,7 +219,10 @@ pub(crate) async fn store_batch(
     }
     let store = host.loaded().await?;
     subscription::admit(messaging, &host, &batch)?;
-    store.append(batch, client, may_ack_early).await
+    match reservation {
+        Some(key) => store.append_reserved(key, batch).await,
+        None => store.append(batch, client, may_ack_early).await,
+    }
 }
 
 impl QueueStatus {

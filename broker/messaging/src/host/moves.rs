@@ -139,6 +139,7 @@ impl HeldForwards {
             if let Some(store) = host.store()
                 && (queue.is_delay_queue
                     || queue.rule.is_some()
+                    || host.intents.has_had_unqueued.get()
                     || queue.settings.dead_letter_exchange.is_some())
             {
                 held.add(store);

@@ -20,6 +20,7 @@ use wire::amqp::{Table, Value};
 
 use super::attention::Watch;
 use super::gauges::{Capacity, HeadTimestamp};
+use super::intents::Intents;
 use super::lifetime::{Lifetime, after_ms};
 use super::roster::{Gateway, Roster, RosterTracker, SoleConsumer};
 use super::schedule::{Schedule, Sharing};
@@ -40,6 +41,7 @@ pub(super) struct Host {
     pub(super) instance: u64,
     pub(super) rules: &'static DeliveryRules,
     pub(super) state: RefCell<State>,
+    pub(super) intents: Intents,
     /// Wakes the host's task.
     pub(super) wake: Notify,
     store: OnceCell<Rc<dyn Store>>,
@@ -203,6 +205,7 @@ impl Host {
             instance,
             rules: queue.rules(),
             state: RefCell::new(state),
+            intents: Intents::default(),
             wake: Notify::new(),
             store: OnceCell::new(),
             is_loaded: Cell::new(false),
@@ -306,6 +309,7 @@ impl Host {
                 None => store.close(),
             }
         }
+        self.intents.close();
         self.phase_changed.notify_all();
         self.wake.notify_one();
     }

@@ -3,7 +3,7 @@
 //! A planned leader change and a crash take the same steps, and need nothing from the previous host:
 //!
 //! 1. The host *recalls* each gateway in the stored [`Roster`], until it has resumed, is fenced or times out.
-//! 2. It applies the settlements of the gateways again, and locks the messages that their subscriptions hold.
+//! 2. It applies the settlements of the gateways again, and locks the messages that intents and their subscriptions hold.
 //! 3. If a gateway is missing, its deliveries are unknown, so every message in the queue counts as redelivered. A JMS
 //!    queue relies on its stored deliveries instead. If the gateway may still have the sole consumer, the other
 //!    consumers wait until that consumer's lease has expired.
@@ -15,6 +15,7 @@ use std::ops::Range;
 use std::pin::pin;
 
 use broker_config::ids::{NodeId, ShardId};
+use broker_queue::RangeSet;
 use broker_server::barrier::ShutdownStep;
 use broker_server::join::join_all;
 use broker_server::rpc::{self, Message as _};
@@ -23,7 +24,7 @@ use tracing::info;
 
 use super::queue::{Host, Resumption, Subscriber, holder_arguments};
 use super::roster::{Gateway, Roster};
-use super::{Request, SuspendedHost};
+use super::{Request, SuspendedHost, intents};
 use crate::Messaging;
 use crate::consume::protocol::{Event, Recall, Recalled, Settled};
 use crate::consume::retry::Backoff;
@@ -79,7 +80,10 @@ pub(super) async fn recover(messaging: &Messaging, host: &Host, store: &dyn Stor
     };
     let resumptions = host.state.borrow_mut().resumptions.take().unwrap_or_default();
     let mut predecessor = stored.take_predecessor();
-    if !resumptions.is_empty() {
+    intents::load(host, stored);
+    if resumptions.is_empty() {
+        intents::restore_locks(host, stored).await?;
+    } else {
         restore(host, store, stored, &roster, resumptions, predecessor.as_deref_mut()).await?;
     }
 
@@ -175,6 +179,7 @@ async fn restore(
     if predecessor.is_none() {
         stored.replay(settlements).await?;
     }
+    let in_intents = intents::restore_locks(host, stored).await?;
 
     let ranks: BTreeMap<_, _> = roster
         .sole_consumers
@@ -196,7 +201,7 @@ async fn restore(
             let has_moved = (predecessor.as_deref_mut())
                 .is_some_and(|it| it.take_over(&mut host.state.borrow_mut(), stored, holder, &held));
             // A revoked subscription takes its messages too, so that they return as redelivered.
-            if (has_moved || stored.restore_holder(holder, &arguments, &held).await?)
+            if (has_moved || stored.restore_holder(holder, &arguments, &without(&held, &in_intents)).await?)
                 && is_intact
                 && is_listed
             {
@@ -208,6 +213,19 @@ async fn restore(
         }
     }
     Ok(())
+}
+
+/// Returns the offsets that a gateway holds, except for the ones that its running commits have passed to intents.
+fn without(held: &[Range<i64>], in_intents: &RangeSet) -> Vec<Range<i64>> {
+    let mut rest = Vec::new();
+    for offsets in held {
+        let mut start = offsets.start;
+        for (taken, ()) in in_intents.within(offsets.clone()).chain([(offsets.end..offsets.end, ())]) {
+            rest.extend((start < taken.start).then_some(start..taken.start));
+            start = taken.end;
+        }
+    }
+    rest
 }
 
 fn accept(host: &Host, holder: HolderId, rank: Option<u64>, held: Vec<Range<i64>>) {

@@ -17,7 +17,7 @@ use wire::kafka::Uuid;
 use super::metrics::count_if_deleted;
 use super::queue::Host;
 use super::session::Session;
-use super::{dispatch, recovery};
+use super::{dispatch, intents, recovery};
 use crate::Messaging;
 use crate::consume::endpoint;
 use crate::limits::{HOST_RETRY_PAUSE_MAX, HOSTS_LOADING_MAX};
@@ -118,6 +118,7 @@ async fn run(messaging: Rc<Messaging>, host: Rc<Host>) {
     match opened {
         Ok(store) => {
             host.finish_loading();
+            intents::resume(&messaging, &host, &store);
             dispatch::run(&messaging, &host, &*store).await;
         }
         Err(error) => host.close(error),

@@ -10,7 +10,9 @@ use super::Message;
 
 /// A hash of a publisher's ID and of the destination of its message. A queue that subscribes to several topics thus
 /// keeps their IDs apart.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(
+    rkyv::Archive, rkyv::Serialize, rkyv::Deserialize, Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord,
+)]
 pub struct DuplicateId([u8; 16]);
 
 impl DuplicateId {

@@ -255,7 +255,7 @@ pub(super) fn excessive_size(message: &Message, queue: &QueueDefinition, bytes_m
 }
 
 /// Returns an upper bound on the size of a message's record, whose key and headers repeat parts of its properties.
-fn record_bytes_max(message: &Message) -> usize {
+pub(super) fn record_bytes_max(message: &Message) -> usize {
     let has_headers = message.properties().headers.is_some_and(|headers| !headers.is_empty());
     let copies_bytes = if has_headers { COPIED_HEADERS_BYTES_MAX + 1024 } else { 0 };
     COPY_OVERHEAD_BYTES + message.bytes() + message.properties.len() + copies_bytes

@@ -118,7 +118,7 @@ impl Forwarding {
         Rc::strong_count(&self.rounds) > 1
     }
 
-    pub(super) fn is_held(&self) -> bool {
+    pub(crate) fn is_held(&self) -> bool {
         self.holds.get() > 0
     }
 

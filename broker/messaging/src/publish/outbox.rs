@@ -458,7 +458,7 @@ impl Outbox {
 
 impl Target {
     /// Returns a queue part through which the target can be reached, or `None` if it has been deleted.
-    fn part(self, topology: &Topology) -> Option<QueuePart> {
+    pub(super) fn part(self, topology: &Topology) -> Option<QueuePart> {
         let (queue, partition) = match self {
             Self::Queue(id) => (topology.queue_by_id(&id)?, 0),
             Self::Source(topic, partition) => {

@@ -142,7 +142,7 @@ fn lacks_space(messaging: &Messaging, queue: &QueueDefinition) -> bool {
 
 pub(crate) async fn serve(messaging: Rc<Messaging>, request: Request) -> Response {
     Response(match request {
-        Request::Append(request) => admit(&messaging, request).await,
+        Request::Append(request) => admit(&messaging, request, None).await,
         Request::CheckDisk => check_disk(&messaging),
     })
 }
@@ -170,18 +170,28 @@ pub(super) async fn append_on_host(
         has_ids: senders.has_ids,
     });
     let result = result_of(rpc::call_leader(&messaging.context, HostOf(messaging, part), request).await);
-    if result == Err(StoreError::DiskFull)
-        && let Some(host) = messaging.topology().host_of(part)
+    if result == Err(StoreError::DiskFull) {
+        note_full_host(messaging, part);
+    }
+    result
+}
+
+/// Makes the publishers to the host of a part wait until its disk has space again.
+pub(crate) fn note_full_host(messaging: &Rc<Messaging>, part: QueuePart) {
+    if let Some(host) = messaging.topology().host_of(part)
         && messaging.publishing.full_hosts.borrow_mut().insert(host.address)
     {
         reactor::spawn(Priority::Latency, "amqp-disk", watch_disk(Rc::clone(messaging), part, host.address))
             .detach();
     }
-    result
 }
 
-/// Checks the stamps of a batch and charges its memory, and then stores it.
-async fn admit(messaging: &Rc<Messaging>, request: Append) -> Result<(), StoreError> {
+/// Checks the stamps of a batch and charges its memory, and then stores it. A `reservation` replaces the length limit.
+pub(crate) async fn admit(
+    messaging: &Rc<Messaging>,
+    request: Append,
+    reservation: Option<i64>,
+) -> Result<(), StoreError> {
     let Append { part, batch, client, stamps, may_ack_early, has_ids } = request;
     // The admission is held until the batch has its result.
     let _admission = if stamps.is_empty() {
@@ -203,11 +213,16 @@ async fn admit(messaging: &Rc<Messaging>, request: Append) -> Result<(), StoreEr
     if has_ids {
         duplicates::prepare_queue(messaging, part).await?;
     }
-    let result = host::store_batch(messaging, part, batch, ClientKey::from_bits(client), may_ack_early).await;
-    if result == Err(StoreError::DiskFull) && has_full_followers(messaging, part) {
+    let client = ClientKey::from_bits(client);
+    let result = host::store_batch(messaging, part, batch, client, may_ack_early, reservation).await;
+    result.inspect_err(|error| note_rejection(messaging, part, *error))
+}
+
+/// Remembers a part that this shard hosts if the disks of its followers have caused an error.
+pub(crate) fn note_rejection(messaging: &Messaging, part: QueuePart, error: StoreError) {
+    if error == StoreError::DiskFull && has_full_followers(messaging, part) {
         messaging.publishing.parts_with_full_followers.borrow_mut().insert(part);
     }
-    result
 }
 
 fn check_disk(messaging: &Messaging) -> Result<(), StoreError> {

@@ -23,6 +23,7 @@ use crate::store::{
     StoredMessage,
 };
 use crate::topology::{HostTerm, QueuePart};
+use crate::transaction::protocol as commit;
 use crate::{Message, changes, consume, host, publish, stats, temporary};
 
 const PART: QueuePart = QueuePart { queue: [1; 16], partition: 2 };
@@ -99,6 +100,11 @@ fn service_messages_keep_their_format() {
         Request::Temporary(temporary::Request::Overflow),
         Request::Stats(stats::Request::Totals),
         Request::Barrier(changes::Request(1)),
+        Request::Commit(Box::new(commit::Request {
+            part: PART,
+            id: commit::CommitId { producer: 10, epoch: 11 },
+            step: commit::Step::Resolve,
+        })),
     ];
     assert_variants!("request", requests);
     let responses = [
@@ -109,6 +115,7 @@ fn service_messages_keep_their_format() {
         Response::Temporary(temporary::Response::Unavailable),
         Response::Stats(stats::Response::Closed),
         Response::Barrier(()),
+        Response::Commit(commit::Response::Staged(10)),
     ];
     assert_variants!("response", responses);
 }

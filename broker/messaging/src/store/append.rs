@@ -5,6 +5,7 @@ use std::rc::Rc;
 use broker_server::append::local::{self, LocalAppendError, LocalOptions};
 use broker_server::append::sequencer::is_transient;
 use broker_server::context::Context;
+use broker_shard::error_codes::AppendError;
 use broker_shard::partition::{AppendHandle, Partition};
 use bytes::Bytes;
 use reactor::resource::ClientKey;
@@ -53,6 +54,20 @@ pub(crate) async fn append_to_partition(
         LocalAppendError::DiskFull => StoreError::DiskFull,
         LocalAppendError::Other(code) => code.into(),
     })
+}
+
+/// Checks that [`append_to_partition`] would accept a client's batch now.
+pub(crate) fn check_writable(context: &Context, partition: &Partition) -> Result<(), StoreError> {
+    let replicas = context.replica_manager.as_ref();
+    if partition.is_mirror() {
+        return Err(AppendError::Mirror.code().into());
+    }
+    if context.shard.store.is_full()
+        || replicas.is_some_and(|it| it.lacks_writable_followers(partition.log.id()))
+    {
+        return Err(StoreError::DiskFull);
+    }
+    partition.check_followers(false).map_err(|error| error.code().into())
 }
 
 /// Waits until a store has the messages that were confirmed before this call. Only `durability=async` and

@@ -63,6 +63,7 @@ use crate::limits::{
     SHARED_BODY_BYTES_MIN, TEMPORARY_IDS_MAX, TEMPORARY_IDS_MIN,
 };
 use crate::publish::forwarder::{self, Forwarding, Load, Source};
+use crate::transaction::protocol::Demand;
 use crate::{DuplicateId, Message, Messaging};
 
 /// The longest time for which a timer is set. A time to live can exceed the range of the clock.
@@ -314,6 +315,14 @@ impl Store for MemoryStore {
             }
             Ok(())
         })
+    }
+
+    fn reserve(&self, _key: i64, demand: Demand) -> StoreFuture<'_, ()> {
+        let (settings, depth) = (&self.queue.borrow().settings, self.depth());
+        let waiting_bytes = if depth.ready > 0 { depth.bytes } else { 0 };
+        let is_full = settings.length_max.is_some_and(|limit| depth.ready + demand.messages > limit)
+            || settings.bytes_max.is_some_and(|limit| waiting_bytes + demand.body_bytes > limit);
+        Box::pin(std::future::ready(if is_full { Err(StoreError::Full { accepts: 0 }) } else { Ok(()) }))
     }
 
     fn add_holder<'a>(

@@ -23,7 +23,7 @@ use broker_queue::RangeSet;
 use broker_shard::partition::Partition;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
-pub(crate) use log::{ReadCache, stateless_target};
+pub(crate) use log::{ReadCache, rejects_publishes, stateless_target};
 pub(crate) use memory::overflow::{TemporaryStores, start_file_maintenance};
 use reactor::resource::ClientKey;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -32,6 +32,7 @@ use wire::amqp::{Exception, Table, Value};
 use wire::kafka::ErrorCode;
 
 use crate::host::SuspendedHost;
+use crate::transaction::protocol::Demand;
 use crate::{Message, Messaging};
 
 /// Identifies something that takes messages from one store: a consumer, or a channel's `basic.get` calls.
@@ -213,6 +214,18 @@ pub(crate) trait Store {
     /// `may_ack_early`, the call can return before the commit.
     fn append(&self, batch: Bytes, client: ClientKey, may_ack_early: bool) -> StoreFuture<'_, ()>;
 
+    /// Checks that a `reject-publish` limit admits the messages of a commit. A stored queue keeps their room for a few
+    /// seconds, in place of any earlier room under `key`.
+    fn reserve(&self, _key: i64, _demand: Demand) -> StoreFuture<'_, ()> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
+    /// Like [`Self::append`], for the messages of a [reservation](Self::reserve). A stored queue takes them even if that
+    /// has ended.
+    fn append_reserved(&self, _key: i64, batch: Bytes) -> StoreFuture<'_, ()> {
+        self.append(batch, ClientKey::UNKNOWN, false)
+    }
+
     /// Registers a holder with the arguments of its consumer. A stream starts at its `x-stream-offset`.
     fn add_holder<'a>(
         &'a self,
@@ -347,7 +360,7 @@ pub(crate) trait Store {
 }
 
 /// A store that can take over the holders of its predecessor, before [`Store::start`].
-pub(crate) trait Recoverable {
+pub(crate) trait Recoverable: IntentStore {
     /// Returns the last stored roster, which is empty if there is none.
     fn roster(&self) -> Vec<u8>;
 
@@ -389,6 +402,35 @@ pub(crate) trait Recoverable {
 
     /// Gives a holder of the previous store the ID by which this host knows it.
     fn rename_holder(&self, old: HolderId, new: HolderId);
+}
+
+/// A store that keeps the intents of transactions, atomically with its settlements.
+pub(crate) trait IntentStore {
+    fn for_each_intent(&self, visit: &mut dyn FnMut(i64, &[u8]));
+
+    /// Replaces an intent, or removes it if it is empty. The chunks from `staged_from` on stay in the log meanwhile.
+    fn set_intent(&self, key: i64, intent: &[u8], staged_from: Option<i64>);
+
+    /// Returns whether there is memory for another intent.
+    fn has_room_for_intents(&self) -> bool;
+
+    /// Returns whether a holder has all of these messages.
+    fn holds(&self, holder: HolderId, offsets: Range<i64>) -> bool;
+
+    /// Gives messages to another holder, which is registered if necessary.
+    fn pass_locks(&self, from: HolderId, to: HolderId, offsets: Range<i64>);
+
+    /// Appends a chunk to the log of a delay queue, which skips it. Returns its offset once it is committed.
+    fn stage(&self, chunk: Bytes) -> StoreFuture<'_, i64>;
+
+    /// Returns the value of the record at `offset`, or `None` if the log has lost it.
+    fn read_staged(&self, offset: i64) -> StoreFuture<'_, Option<Bytes>>;
+
+    /// Counts an intent as [a forward in flight](Store::is_forwarding) until [`Self::end_forward`]. Fails during a
+    /// [hold](Store::hold_forwards), unless the intent `is_repeated`.
+    fn try_begin_forward(&self, is_repeated: bool) -> bool;
+
+    fn end_forward(&self);
 }
 
 /// Opens the store of a queue part that this shard hosts, and waits until its state is loaded.

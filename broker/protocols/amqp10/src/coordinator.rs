@@ -1,19 +1,13 @@
 //! A link on which the client declares and discharges local transactions (section 4.2).
 //!
-//! A commit has three steps:
-//!
-//! 1. Check that every message can be routed, and that the client still holds every delivery.
-//! 2. Store the messages.
-//! 3. Settle the deliveries.
-//!
-//! A failure in the first step has changed nothing, and is reported as a rollback. After a later failure, the outcome
-//! is unknown. Clients take any `rejected` commit for a rollback, so the link is then detached without a disposition.
+//! Clients take any `rejected` commit for a rollback. If the outcome is unknown, the link is therefore detached without a
+//! disposition.
 
 use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
-use std::convert::Infallible;
 use std::rc::Rc;
 
+use broker_messaging::transaction::{self, CommitError};
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use reactor::YieldBudget;
@@ -24,7 +18,7 @@ use wire_amqp10::{Attach, Outcome, Target, TransactionRequest, condition};
 use crate::failure::{Failure, Result};
 use crate::limits::{COORDINATOR_CREDIT, STEPS_PER_YIELD, TRANSACTIONS_MAX};
 use crate::link::{Handler, Incoming, Link};
-use crate::publication::{Outlet, Publication, Report, share_duplicate_id};
+use crate::publication::{Outlet, Publication, share_duplicate_id};
 use crate::scope::Scope;
 use crate::transactions::{self, Transaction, Transactions, Work};
 
@@ -148,47 +142,55 @@ impl Coordinator {
     }
 
     async fn commit(&self, mut transaction: Transaction) -> Result<Outcome> {
-        let peer = self.link.peer();
-        if let Err(cause) = self.check(&mut transaction).await {
-            self.roll_back(transaction.work).await;
-            // Qpid JMS reports the standard condition as an unknown outcome, and any other as a rollback.
-            let condition = if peer.is_qpid_jms {
-                condition::PRECONDITION_FAILED
-            } else {
-                condition::TRANSACTION_ROLLBACK
-            };
-            let failure = Failure::link(condition, format!("the transaction was rolled back: {cause}"));
-            return Ok(Outcome::Rejected(Some(failure.error)));
+        let checked = self.check(&mut transaction).await;
+        let (work, stats) = (transaction.work, &self.link.peer().messaging.stats.amqp10);
+        if let Err(cause) = checked {
+            self.roll_back(work).await;
+            return Ok(self.rejection(format!("the transaction was rolled back: {cause}")));
         }
-        let (mut work, publisher) = (transaction.work, &self.outlet.publisher);
-        let publish = async |publication: Publication| {
-            if !publisher.is_ready() {
-                Box::pin(publisher.ready()).await;
+        let mut settlements = Vec::new();
+        for (deliveries, retired) in &work.settlements {
+            settlements.push(deliveries.prepare_commit(retired).await);
+        }
+        let sends: Vec<_> = work.messages.iter().map(Publication::routed).collect();
+        let result = transaction::commit(&self.outlet.publisher, &sends, &settlements).await;
+        if let Err(error @ CommitError::RolledBack { has_requeued: false, .. }) = result {
+            self.roll_back(work).await;
+            return Ok(self.rejection(error.to_string()));
+        }
+        for (deliveries, retired) in work.settlements {
+            deliveries.finish_all(retired, result.is_ok());
+        }
+        match result {
+            Ok(()) => {
+                for publication in &work.messages {
+                    self.outlet.count_sent(publication);
+                    reactor::yield_if_needed().await;
+                }
+                stats.commits.add(1);
+                Ok(Outcome::Accepted)
             }
-            self.outlet.send(&publication, Report::Commit);
-            Ok::<(), Infallible>(())
-        };
-        let Ok(()) = work.send(publisher, publish).await;
-        let Some(settlements) = work.settlements_once_stored(publisher).await else {
-            requeue(work).await;
-            return Err(self.in_doubt(
-                "a queue is full or unavailable; some sent messages may be stored, and received ones are delivered again",
-            ));
-        };
-        let mut is_settled = true;
-        for (deliveries, retired) in settlements {
-            is_settled &= deliveries.commit(retired).await;
+            Err(error @ CommitError::RolledBack { .. }) => {
+                stats.rollbacks.add(1);
+                Ok(self.rejection(error.to_string()))
+            }
+            Err(error @ CommitError::Unknown(_)) => {
+                stats.commits_in_doubt.add(1);
+                Err(Failure::link(condition::INTERNAL_ERROR, error.to_string()))
+            }
         }
-        if !is_settled {
-            return Err(
-                self.in_doubt("all sent messages are stored, but received ones may be delivered again")
-            );
-        }
-        peer.messaging.stats.amqp10.commits.add(1);
-        Ok(Outcome::Accepted)
     }
 
-    /// Performs the first step of a commit.
+    /// Returns the outcome of a commit that was rolled back.
+    fn rejection(&self, description: String) -> Outcome {
+        // Qpid JMS reports the standard condition as an unknown outcome, and any other as a rollback.
+        let is_qpid_jms = self.link.peer().is_qpid_jms;
+        let condition =
+            if is_qpid_jms { condition::PRECONDITION_FAILED } else { condition::TRANSACTION_ROLLBACK };
+        Outcome::Rejected(Some(Failure::link(condition, description).error))
+    }
+
+    /// Routes the messages of a transaction, and checks that the client still holds its deliveries.
     async fn check(&self, transaction: &mut Transaction) -> Result {
         transaction.check_complete()?;
         share_duplicate_id(&mut transaction.work.messages).await;
@@ -223,21 +225,11 @@ impl Coordinator {
         ))
     }
 
+    /// Returns the deliveries of a transaction to their queues, or to their links if the client has not settled them.
     async fn roll_back(&self, work: Work) {
         self.link.peer().messaging.stats.amqp10.rollbacks.add(1);
-        Box::pin(requeue(work)).await;
-    }
-
-    /// Counts a commit whose outcome is unknown, and returns its error.
-    fn in_doubt(&self, detail: &str) -> Failure {
-        self.link.peer().messaging.stats.amqp10.commits_in_doubt.add(1);
-        Failure::link(condition::INTERNAL_ERROR, format!("commit outcome unknown: {detail}"))
-    }
-}
-
-/// Returns the deliveries of a transaction to their queues, or to their links if the client has not settled them.
-async fn requeue(work: Work) {
-    for (deliveries, retired) in work.settlements {
-        deliveries.roll_back(retired).await;
+        for (deliveries, retired) in work.settlements {
+            Box::pin(deliveries.roll_back(retired)).await;
+        }
     }
 }

@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use broker_messaging::consume::{DeliverySink, Inbox, Receipt, Settlement};
 use broker_messaging::stats::Event;
+use broker_messaging::transaction::Settlements;
 use wire_amqp10::{Disposition, Map, Outcome, Performative, Role};
 
 use crate::peer::Closing;
@@ -35,19 +36,24 @@ impl Deliveries {
         self.inbox().is_held(retired.receipt)
     }
 
-    /// Applies outcomes, and waits until they are committed. Returns `false` if any message may be redelivered.
-    pub(crate) async fn commit(&self, retired: Vec<Retired<Receipt>>) -> bool {
-        for (receipt, annotations) in retired.iter().filter_map(|it| Some((it.receipt, it.annotations()?))) {
-            self.inbox().annotate(receipt, annotations);
+    /// Returns the settlements of outcomes, once the hosts have their annotations.
+    pub(crate) async fn prepare_commit(&self, retired: &[Retired<Receipt>]) -> Settlements<'_> {
+        let mut annotated = retired.iter().filter_map(|it| Some((it.receipt, it.annotations()?))).peekable();
+        if annotated.peek().is_some() {
+            annotated.for_each(|(receipt, annotations)| self.inbox().annotate(receipt, annotations));
+            Box::pin(self.inbox().synchronize()).await;
         }
-        let settlements: Vec<_> = retired.iter().map(|it| (it.receipt, it.settlement)).collect();
-        let acknowledged = retired.iter().filter(|it| it.settlement == Settlement::Acknowledge).count();
-        self.effects.count_acknowledged(acknowledged as u64);
-        let is_committed = self.inbox().settle_and_commit(&settlements).await;
+        (self.inbox(), retired.iter().map(|it| (it.receipt, it.settlement)).collect())
+    }
+
+    /// Settles deliveries whose messages have been passed to their queues, as in [`Self::finish_commit`].
+    pub(crate) fn finish_all(&self, retired: Vec<Retired<Receipt>>, is_committed: bool) {
+        let acknowledged =
+            retired.iter().filter(|it| is_committed && it.settlement == Settlement::Acknowledge);
+        self.effects.count_acknowledged(acknowledged.count() as u64);
         for retired in retired {
             self.finish_commit(retired, is_committed);
         }
-        is_committed
     }
 
     /// Undoes outcomes as in [`Self::restore`], and waits until the hosts have requeued the messages.
@@ -61,7 +67,9 @@ impl Deliveries {
     /// Commits the outcomes of a link in the receiver settle mode `second`. Returns after [`Self::remove_link`].
     pub(crate) async fn confirm(&self, link: &LinkState<Receipt>) {
         while let Some(batch) = link.next_unconfirmed().await {
-            Box::pin(self.commit(batch)).await;
+            let (inbox, settlements) = Box::pin(self.prepare_commit(&batch)).await;
+            let is_committed = Box::pin(inbox.settle_and_commit(&settlements)).await;
+            self.finish_all(batch, is_committed);
         }
     }
 

@@ -47,8 +47,6 @@ pub(crate) enum Report {
     /// The message is presettled, so only the end of its link can report a failure. A JMS producer is cached and never
     /// replaced, so there the message is counted as discarded instead.
     Presettled,
-    /// By the outcome of its transaction.
-    Commit,
 }
 
 /// Sends the messages of one link to their queues, and reports the results.
@@ -158,6 +156,11 @@ impl Publication {
         Ok(true)
     }
 
+    /// Returns the result of [`Self::route`].
+    pub(crate) fn routed(&self) -> (&Routes, &Message) {
+        (&self.routes, &self.message)
+    }
+
     /// Like [`Self::route`], but fails with `not-found` instead of returning `false`.
     pub(crate) fn route_or_fail(&mut self, publisher: &Publisher) -> Result {
         if self.route(publisher)? {
@@ -245,15 +248,20 @@ impl Outlet {
         link.ending().is_none() || self.is_ready()
     }
 
-    /// Sends a routed message. One without a destination is counted as discarded.
-    pub(crate) fn send(&self, Publication { message, routes, address, .. }: &Publication, report: Report) {
-        let transport = self.confirms.link.transport();
+    /// Counts a routed message. One without a destination is counted as discarded.
+    pub(crate) fn count_sent(&self, Publication { message, routes, .. }: &Publication) {
         if routes.drops_message() {
-            transport.record(Event::DropUnroutable, 1);
+            self.confirms.link.transport().record(Event::DropUnroutable, 1);
             self.publisher.count_if_dropped(ClientProtocol::Amqp, routes, message);
         }
         self.count(message);
-        transport.info.unconfirmed.update(|count| count + 1);
+    }
+
+    /// Sends and counts a routed message.
+    pub(crate) fn send(&self, publication: &Publication, report: Report) {
+        let Publication { message, routes, address, .. } = publication;
+        self.count_sent(publication);
+        self.confirms.link.transport().info.unconfirmed.update(|count| count + 1);
         self.confirms.pending.borrow_mut().push_back(report);
         // Qpid JMS does not wait for the outcome of a non-persistent message.
         let is_asynchronous =
@@ -261,7 +269,6 @@ impl Outlet {
         self.publisher.wait_for_queues(match report {
             Report::Presettled => true,
             Report::Disposition(_) => is_asynchronous(),
-            Report::Commit => false,
         });
         self.publisher.ignore_temporary_queues(
             address.is_topic || (matches!(report, Report::Presettled) && !message.exchange.is_empty()),
@@ -310,7 +317,6 @@ impl Confirms {
             Report::Disposition(id) => self.link.dispose(id, Outcome::Rejected(Some(failure.error)).into()),
             Report::Presettled if self.is_jms() => self.count_discard(&failure),
             Report::Presettled => self.link.fail(failure),
-            Report::Commit => {}
         }
     }
 

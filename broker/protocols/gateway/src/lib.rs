@@ -6,7 +6,7 @@
 //! | [`ByteStream`] | a connection over TCP, TLS or WebSocket, and the logins that it permits |
 //! | [`Input`] | received bytes that do not form a complete frame yet |
 //! | [`Output`] | unsent bytes, and the backpressure that they and the quotas cause |
-//! | [`Transaction`] | uncommitted messages and settlements, and the order of their commit |
+//! | [`Transaction`] | uncommitted messages and settlements, and their memory |
 //!
 //! See `design/messaging.md` for the design and its reasons.
 #![forbid(unsafe_code)]

@@ -1,18 +1,13 @@
 //! The local transactions of AMQP 0-9-1, AMQP 1.0 and STOMP.
 //!
-//! A transaction buffers messages and settlements until it is committed. As in RabbitMQ, a commit is not atomic: if it
-//! fails, some messages may have been stored. The settlements are applied only after all messages are durable, so a
-//! failure can repeat work but never lose it.
+//! A transaction buffers messages and settlements until its protocol passes them to [`broker_messaging::transaction`].
 
 use broker_ledger::{Charge, Owner, Pool};
-use broker_messaging::publish::Publisher;
 use wire::amqp::{Exception, ReplyCode};
 
 use crate::limits::{SMALL_TRANSACTION_DIVISOR, TRANSACTION_SPARE_DIVISOR, transaction_bytes_max};
 
 /// The uncommitted messages `M` and settlements `S` of a transaction, in their protocol's form.
-///
-/// A commit calls [`Self::send`], and then applies the result of [`Self::settlements_once_stored`].
 pub struct Transaction<M, S> {
     /// The messages, in the order of their arrival.
     pub messages: Vec<M>,
@@ -21,15 +16,13 @@ pub struct Transaction<M, S> {
     /// The size of the transaction, including messages that have a charge of their own.
     bytes: usize,
     memory: Charge,
-    /// The number of messages that the publisher had sent before the commit.
-    sent_before: u64,
 }
 
 impl<M, S> Transaction<M, S> {
     /// Creates an empty transaction, whose memory is charged to `owner`.
     pub fn new(content_pool: &Pool, owner: &Owner) -> Self {
         let memory = content_pool.empty_charge(owner);
-        Self { messages: Vec::new(), settlements: Vec::new(), bytes: 0, memory, sent_before: 0 }
+        Self { messages: Vec::new(), settlements: Vec::new(), bytes: 0, memory }
     }
 
     /// Checks that the transaction may grow by `bytes`.
@@ -70,32 +63,5 @@ impl<M, S> Transaction<M, S> {
     pub fn push_charged(&mut self, message: M, bytes: usize) {
         self.bytes += bytes;
         self.messages.push(message);
-    }
-
-    /// Turns off the early confirms of `publisher`, and calls `publish` with each message. That must wait until the
-    /// publisher is ready, and pass the message to it.
-    ///
-    /// # Errors
-    /// Stops at the first error of `publish`. Earlier messages may then have been stored.
-    pub async fn send<E>(
-        &mut self,
-        publisher: &Publisher,
-        publish: impl AsyncFn(M) -> Result<(), E>,
-    ) -> Result<(), E> {
-        publisher.allow_early_confirms(false);
-        self.sent_before = publisher.sent();
-        for message in std::mem::take(&mut self.messages) {
-            publish(message).await?;
-            reactor::yield_if_needed().await;
-        }
-        Ok(())
-    }
-
-    /// Waits for the results of [`Self::send`], and removes the settlements for the caller to apply. Returns `None`,
-    /// and keeps them, if any message may not have been stored.
-    pub async fn settlements_once_stored(&mut self, publisher: &Publisher) -> Option<Vec<S>> {
-        assert!(self.messages.is_empty(), "a commit sends its messages before it settles");
-        publisher.flush().await;
-        (publisher.last_failed() <= self.sent_before).then(|| std::mem::take(&mut self.settlements))
     }
 }

@@ -1,6 +1,7 @@
 //! The contents of an `ERROR` frame, which always closes the connection.
 
 use broker_gateway::InputError;
+use broker_messaging::transaction::CommitError;
 use wire::amqp::{Exception, ReplyCode};
 use wire::kafka::Str;
 
@@ -41,6 +42,11 @@ impl Failure {
         Self::forced("Message not stored", detail)
     }
 
+    /// Adds that the failure has rolled a transaction back.
+    pub(crate) fn rolled_back(self) -> Self {
+        Self { detail: format!("the transaction was rolled back: {}", self.detail), ..self }
+    }
+
     pub(crate) fn with_receipt(self, receipt: Option<&Str>) -> Self {
         Self { receipt: receipt.cloned(), ..self }
     }
@@ -64,6 +70,16 @@ impl From<Exception> for Failure {
     fn from(exception: Exception) -> Self {
         let is_forced = exception.code == ReplyCode::ConnectionForced;
         Self { is_forced, ..Self::new(exception.code.name().to_ascii_lowercase(), exception.to_string()) }
+    }
+}
+
+impl From<CommitError> for Failure {
+    fn from(error: CommitError) -> Self {
+        let is_unknown = matches!(error, CommitError::Unknown(_));
+        Self::forced(
+            if is_unknown { "Commit outcome unknown" } else { "Transaction rolled back" },
+            error.to_string(),
+        )
     }
 }
 

@@ -137,9 +137,14 @@ impl Outlet {
 
     /// Counts a message that is about to be passed to the publisher.
     pub(crate) fn count_publish(&self, bytes: usize) {
-        self.messaging.traffic(ClientProtocol::Stomp).count_published(1, bytes);
         self.published.update(|count| count + 1);
         self.channel.unconfirmed.update(|count| count + 1);
+        self.count_committed(bytes);
+    }
+
+    /// Counts a message that gets no confirm, because it was part of a transaction.
+    pub(crate) fn count_committed(&self, bytes: usize) {
+        self.messaging.traffic(ClientProtocol::Stomp).count_published(1, bytes);
         self.record(Event::Publish, 1);
         self.messaging.stats.stomp.published.add(1);
     }
@@ -178,7 +183,11 @@ impl Outlet {
     pub(crate) fn find_unsettled(&self, header: &str) -> Option<DeliveryId> {
         let (consumer, number) = header.strip_prefix(&self.session_id)?.strip_prefix('.')?.split_once('.')?;
         let id = DeliveryId { consumer: ConsumerId(consumer.parse().ok()?), number: number.parse().ok()? };
-        self.unsettled.borrow().contains_key(&id).then_some(id)
+        self.is_unsettled(id).then_some(id)
+    }
+
+    pub(crate) fn is_unsettled(&self, id: DeliveryId) -> bool {
+        self.unsettled.borrow().contains_key(&id)
     }
 
     /// Removes the oldest of the unsettled deliveries that an `ACK` or `NACK` of `id` covers.

@@ -7,12 +7,13 @@
 //! write     = version  wall_ms  log_epoch  log_epoch_start  item*
 //! item      = kind  name  stamp  (queue | tombstone | driver_state)
 //! tombstone = deleted_at_wall_ms
-//! queue     = dead_total  cursor_count  cursor*  has_transfer  [transfer]  run*  skipped*  [ttls]  annotated*  0
+//! queue     = dead_total  cursor_count  cursor*  has_transfer  [transfer]  run*  skipped*  [ttls]  annotated*  intent*  0
 //! transfer  = topic  partition  producer_id  producer_epoch  range_count  (gap  length)*
 //! run       = state  gap  length  [level  deliveries  [returns]  [holder]  [left_ms]]
 //! skipped   = 21  level  word_mask  first_offset  word*
 //! ttls      = 20  change_count  (first_offset  ttl_ms)*
 //! annotated = 30  offset  length  byte*
+//! intent    = 31  key  needed_offset_plus_1  length  byte*
 //! ```
 //!
 //! A `gap` is the distance from the end of the previous run. An acquired record is stored as available, with its
@@ -49,6 +50,8 @@ const TTL_HISTORY: u8 = 20;
 const SKIPPED_PAGE: u8 = 21;
 /// Takes the place of a run's state, and starts the annotations of a record. Empty ones remove the earlier ones.
 const ANNOTATIONS: u8 = 30;
+/// Takes the place of a run's state, and starts an intent. An empty one removes the earlier one with its key.
+const INTENT: u8 = 31;
 
 const RUN_END: u8 = 0;
 const RUN_FINISHED: u8 = 1;
@@ -155,7 +158,11 @@ impl Queue {
         {
             return Some(self.end);
         }
-        self.changes.committed_start.map(|committed| committed.min(self.start_offset()))
+        self.changes.committed_start.map(|committed| committed.min(self.first_needed_offset()))
+    }
+
+    fn first_needed_offset(&self) -> i64 {
+        self.start_offset().min(self.intents.first_needed_offset())
     }
 }
 
@@ -179,7 +186,7 @@ impl StateEncoder {
         let mut annotated = std::mem::take(&mut queue.changes.annotated);
         (queue.changes.is_new, queue.changes.has_header_changed) = (false, false);
         queue.changes.committing_keys.append(&mut queue.changes.freed_keys);
-        queue.changes.committing_start = Some(queue.start_offset());
+        queue.changes.committing_start = Some(queue.first_needed_offset());
         if !is_included && annotated.is_empty() {
             return;
         }
@@ -218,6 +225,7 @@ impl StateEncoder {
             put_signed(&mut self.out, offset);
             put_bytes(&mut self.out, queue.annotations.get(offset));
         }
+        queue.intents.encode(INTENT, is_complete, &mut self.out);
         self.out.push(RUN_END);
         let has_changed = std::mem::take(&mut queue.changes.has_driver_state_changed);
         if has_changed || (is_complete && !queue.driver_state.is_empty()) {
@@ -421,6 +429,10 @@ impl Queue {
             }
             if kind == ANNOTATIONS {
                 self.annotations.set(input.bounded()?, input.bytes()?);
+                continue;
+            }
+            if kind == INTENT {
+                self.intents.load(input)?;
                 continue;
             }
             if kind == SKIPPED_PAGE {

@@ -1,6 +1,7 @@
 //! Ends locks and backoffs: by acknowledgement, by a consumer's departure, or by time.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use reactor::injected_bugs::{InjectedBug, is_injected};
 
@@ -100,6 +101,17 @@ impl Queue {
             return Err(NotAcquired { offset });
         }
         Ok(())
+    }
+
+    /// Passes the locks that `consumer` has within `offsets` to `successor`. Their message groups keep their owner.
+    pub fn pass_locks(&mut self, [consumer, successor]: [&Arc<str>; 2], offsets: Range<i64>, now_ms: i64) {
+        self.for_each_range(offsets, |queue, range, old| {
+            if queue.is_acquired_by(old, consumer) {
+                let duration_ms = queue.policy.lock_duration_ms;
+                let hold = queue.holds.add(range.clone(), Some(Arc::clone(successor)), now_ms, duration_ms);
+                queue.transition(range, Some(old), Some(Entry { hold, ..old }));
+            }
+        });
     }
 
     /// Applies an outcome to the records within `offsets` that a consumer holds, and ignores the others.

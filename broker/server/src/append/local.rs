@@ -124,7 +124,7 @@ async fn prepare(
         let batch = single_batch(&batch).map_err(|_| LocalAppendError::Other(ErrorCode::CorruptMessage))?;
         return Ok(PreparedBatch::internal(batch.bytes, batch.header));
     }
-    let prepared = Box::pin(transfer::prepare(context, partition, batch)).await;
+    let prepared = Box::pin(transfer::prepare(context, &config, batch)).await;
     prepared.map_err(|rejection| LocalAppendError::Other(rejection.code))
 }
 

@@ -52,7 +52,7 @@ async fn append_unless_repeated(
     if partition.config().accepts_dead_letters {
         options.purpose = partition.log.forwarding_purpose(batch.len());
     }
-    let batch = prepare(context, partition, batch).await.map_err(|rejection| rejection.code)?;
+    let batch = prepare(context, &partition.config(), batch).await.map_err(|rejection| rejection.code)?;
     if let Some(appended) = partition.append_once(&batch, options).await.map_err(|error| error.code())? {
         record_append_metrics(context, partition, &batch, appended);
     }
@@ -62,11 +62,11 @@ async fn append_unless_repeated(
 /// Applies the target's rules for keys, timestamps and compression, as for a client's batch.
 pub async fn prepare(
     context: &Context,
-    partition: &Partition,
+    config: &TopicConfig,
     batch: Bytes,
 ) -> Result<PreparedBatch, Rejection> {
     // The sender has sized the batch. It cannot split it if the limit was lowered since.
-    let config = TopicConfig { max_message_bytes: i32::MAX, ..TopicConfig::clone(&partition.config()) };
+    let config = TopicConfig { max_message_bytes: i32::MAX, ..config.clone() };
     let budget = context.shard.validation_limiter.budget_for(ClientKey::UNKNOWN, batch.len(), reactor::now());
     let clocks = context.shard.store.age_clock().bounds();
     let validated =

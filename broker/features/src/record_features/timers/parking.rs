@@ -310,7 +310,7 @@ impl ReplicaTimers {
         for _ in offsets {
             builder.push(&NewRecord { timestamp, value: Some(value), ..NewRecord::default() });
         }
-        let batch = transfer::prepare(context, &self.partition, builder.build()?).await;
+        let batch = transfer::prepare(context, &self.partition.config(), builder.build()?).await;
         let batch = batch.map_err(|rejection| ParkError::Partition(rejection.code))?;
         let marks = (0..).zip(offsets.iter().copied().map(mark)).collect();
         let batch = apply_marks(&self.partition, &batch, marks, &mut BatchCounts::default()).await?;

@@ -14,6 +14,7 @@ use wire::kafka::compression::Codec;
 use wire::kafka::record_batch::{BatchError, BatchHeader};
 use wire::kafka::record_view::RecordView;
 
+use super::intents::STAGED_HEADER;
 use crate::Message;
 use crate::limits::CHUNK_RECORDS_MAX;
 use crate::message::{EXPIRATION_HEADER, PRIORITY_HEADER, PROPERTIES_HEADER, group};
@@ -71,7 +72,11 @@ impl Chunk {
                 return Ok(());
             }
             if record.offset >= self.offsets.end {
-                self.slots.push(Slot { batch, position, ..Slot::new(&record, queue) });
+                if !(queue.is_delay_queue
+                    && record.headers().any(|(name, _)| name == STAGED_HEADER.as_bytes()))
+                {
+                    self.slots.push(Slot { batch, position, ..Slot::new(&record, queue) });
+                }
                 self.offsets.end = record.offset + 1;
             }
             position += record.encoded.len() as u32;

@@ -4,6 +4,7 @@ use broker_metadata::messaging::queue::{Overflow, QueueSettings};
 use broker_queue::{DeadReason, Queue};
 use broker_server::append::local::APPEND_TIMEOUT;
 use bytes::Bytes;
+use reactor::Instant;
 use reactor::resource::ClientKey;
 use wire::kafka::ErrorCode;
 use wire::kafka::record_batch::{Batch, HEADER_LEN, single_batch};
@@ -11,8 +12,21 @@ use wire::kafka::record_view::RecordViews;
 
 use super::LogStore;
 use super::reading::ReadHint;
-use crate::limits::CONSUMER_GRACE_PERIOD;
+use crate::limits::{CONSUMER_GRACE_PERIOD, RESERVATION_LIFETIME};
+use crate::publish::forwarder::Load;
 use crate::store::{Store as _, StoreError, append};
+use crate::transaction::protocol::Demand;
+
+/// The messages of a commit that a limit has admitted, and that have not arrived yet.
+pub(super) struct Reservation {
+    demand: Demand,
+    since: Instant,
+}
+
+/// Returns whether a queue has a length limit at which it rejects new messages.
+pub(crate) fn rejects_publishes(settings: &QueueSettings) -> bool {
+    is_set(settings) && settings.overflow != Overflow::DropHead
+}
 
 /// Returns whether the fate of a new message depends on whether a consumer can take it at once.
 pub(super) fn depends_on_consumers(settings: &QueueSettings) -> bool {
@@ -24,6 +38,11 @@ fn is_set(settings: &QueueSettings) -> bool {
     settings.length_max.is_some() || settings.bytes_max.is_some()
 }
 
+fn body_sizes(batch: &Batch) -> impl Iterator<Item = u64> {
+    let records = RecordViews::new(&batch.header, &batch.bytes[HEADER_LEN..]).flatten();
+    records.map(|record| record.value.map_or(0, <[u8]>::len) as u64)
+}
+
 impl LogStore {
     /// Implements [`Store::append`](crate::store::Store::append).
     pub(super) async fn append_within_limits(
@@ -31,22 +50,30 @@ impl LogStore {
         batch: Bytes,
         client: ClientKey,
         may_ack_early: bool,
+        reservation: Option<i64>,
     ) -> Result<(), StoreError> {
-        while self.is_paused.get() && !self.is_closed() && depends_on_consumers(&self.definition().settings) {
-            self.share.changed().notified().await;
-        }
-        self.check_open()?;
+        self.wait_until_resumed().await?;
         let batch = single_batch(&batch).map_err(|_| ErrorCode::CorruptMessage)?;
         let mut admission = None;
-        if self.has_length_limit() && !self.drops_head() {
+        if rejects_publishes(&self.definition.borrow().settings) {
             let admitting = async {
                 let permit = self.admission.acquire(1).await;
-                self.admit(&batch).await.map(|()| permit)
+                if reservation.is_none() {
+                    self.admit(&batch).await?;
+                }
+                Ok(permit)
             };
             let admitted = reactor::timeout(APPEND_TIMEOUT, admitting).await;
             admission = Some(admitted.unwrap_or(Err(StoreError::Unavailable))?);
         }
         let (records, bytes) = (batch.header.record_count.max(1) as usize, batch.bytes.len());
+        // The permit stands in for the reservation from here on. A move can take that before the append has returned.
+        if let Some(key) = reservation
+            && let Some(Reservation { demand, .. }) = self.reservations.borrow_mut().get_mut(&key)
+        {
+            demand.messages = demand.messages.saturating_sub(records as u64);
+            demand.body_bytes = demand.body_bytes.saturating_sub(body_sizes(&batch).sum());
+        }
         let appended = append::append_to_partition(
             &self.context,
             self.share.partition(),
@@ -64,6 +91,20 @@ impl LogStore {
         if self.has_length_limit() || self.needs_tally() || self.current_ttl_ms() == 0 {
             self.catch_up_briefly().await;
         }
+        Ok(())
+    }
+
+    /// Implements [`Store::reserve`](crate::store::Store::reserve).
+    pub(super) async fn reserve_room(&self, key: i64, demand: Demand) -> Result<(), StoreError> {
+        self.reservations.borrow_mut().remove(&key);
+        let Some(average_bytes) = demand.body_bytes.checked_div(demand.messages) else { return Ok(()) };
+        self.wait_until_resumed().await?;
+        let _admission = self.admission.acquire(1).await;
+        self.wait_for_appends().await?;
+        let mut sizes = vec![average_bytes; demand.messages as usize];
+        sizes[0] += demand.body_bytes % demand.messages;
+        self.check_room(sizes, self.forwarding.waiting()).await?;
+        self.reservations.borrow_mut().insert(key, Reservation { demand, since: reactor::now() });
         Ok(())
     }
 
@@ -99,26 +140,50 @@ impl LogStore {
         self.definition.borrow().settings.overflow == Overflow::DropHead
     }
 
-    /// Checks that the limits admit a whole batch, or that the log already has it.
-    async fn admit(&self, batch: &Batch) -> Result<(), StoreError> {
+    /// Waits until the consumers that a move has paused count again, if the fate of a message depends on them.
+    async fn wait_until_resumed(&self) -> Result<(), StoreError> {
+        while self.is_paused.get() && !self.is_closed() && depends_on_consumers(&self.definition().settings) {
+            self.share.changed().notified().await;
+        }
+        self.check_open()
+    }
+
+    /// Waits for the earlier appends, which may have timed out and still be committed.
+    async fn wait_for_appends(&self) -> Result<(), StoreError> {
         let partition = self.share.partition();
-        // An earlier append may have timed out, and still be committed.
         let end = partition.log.end_offset().0;
         while partition.high_watermark() < end {
             self.check_open()?;
             self.share.changed().notified().await;
         }
-        if partition.log.is_duplicate(&batch.header) {
+        Ok(())
+    }
+
+    /// Checks that the limits admit a whole batch, or that the log already has it.
+    async fn admit(&self, batch: &Batch) -> Result<(), StoreError> {
+        self.wait_for_appends().await?;
+        if self.share.partition().log.is_duplicate(&batch.header) {
             return Ok(());
         }
-        let sizes = RecordViews::new(&batch.header, &batch.bytes[HEADER_LEN..]).flatten();
-        let sizes: Vec<_> = sizes.map(|record| record.value.map_or(0, <[u8]>::len) as u64).collect();
         let dead = self.forwarding.waiting_ahead_of(&batch.bytes, &self.definition());
+        self.check_room(body_sizes(batch).collect(), dead).await
+    }
+
+    /// Checks that the limits admit messages with these body sizes, behind the `dead` letters and the reservations.
+    async fn check_room(&self, sizes: Vec<u64>, dead: Load) -> Result<(), StoreError> {
         self.catch_up().await?;
         // The messages that wait for their redelivery are not in the tally, so their size is an estimate.
         let delayed = self.share.machine().depth(0).in_backoff;
         let (mut waiting, mut waiting_bytes) =
             (dead.messages + delayed, dead.body_bytes + delayed * self.record_bytes.get() as u64);
+        self.reservations.borrow_mut().retain(|_, Reservation { demand, since }| {
+            let is_valid = demand.messages > 0 && since.elapsed() < RESERVATION_LIFETIME;
+            if is_valid {
+                waiting += demand.messages;
+                waiting_bytes += demand.body_bytes;
+            }
+            is_valid
+        });
         let (messages, bytes) = (waiting + sizes.len() as u64, waiting_bytes + sizes.iter().sum::<u64>());
         self.wait_for_consumers(|| self.ready_messages() > 0 && self.exceeds_limits(messages, bytes)).await?;
         if !self.exceeds_limits(messages, bytes) {

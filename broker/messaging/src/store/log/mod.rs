@@ -10,6 +10,7 @@ mod delivery;
 mod expired;
 mod forwarding;
 mod groups;
+mod intents;
 mod length_limit;
 mod maintenance;
 mod moves;
@@ -39,6 +40,8 @@ pub(crate) use cache::ReadCache;
 use chunk::Slot;
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
+use length_limit::Reservation;
+pub(crate) use length_limit::rejects_publishes;
 use reactor::resource::ClientKey;
 use reactor::sync::{Notify, Semaphore};
 use reactor::{Priority, SchedulingGroup};
@@ -55,6 +58,7 @@ use super::{
 use crate::host::SuspendedHost;
 use crate::limits::{ANNOTATIONS_BYTES_MIN, ANNOTATIONS_SHARE};
 use crate::publish::forwarder::{self, Forwarding};
+use crate::transaction::protocol::Demand;
 use crate::{Message, Messaging};
 
 /// The value of [`LogStore::demand_from`] while no consumer could take a message.
@@ -79,6 +83,8 @@ struct LogStore {
     reading: Semaphore,
     /// Held during an append that a length limit has admitted.
     admission: Semaphore,
+    /// The room that the length limit keeps for running commits, by their producer IDs.
+    reservations: RefCell<BTreeMap<i64, Reservation>>,
     tally: RefCell<Tally>,
     /// The number of unfinished records that had been deleted from the log when the tally was last checked.
     deleted: Cell<u64>,
@@ -100,6 +106,8 @@ struct LogStore {
     record_bytes: Cell<usize>,
     has_dead_letters: Notify,
     forwarding: Forwarding,
+    /// The number of intents that count as forwards in flight.
+    forwarding_intents: Cell<u32>,
     published: Cell<u64>,
     /// The host that has suspended the previous store, until the next host takes it.
     predecessor: Cell<Option<Box<SuspendedHost>>>,
@@ -132,6 +140,7 @@ pub(super) async fn open(
         stalled_searches: Rc::clone(&messaging.stats.stalled_searches),
         reading: Semaphore::new(1),
         admission: Semaphore::new(1),
+        reservations: RefCell::default(),
         tally: RefCell::default(),
         deleted: Cell::new(0),
         demand_from: Cell::new(NO_DEMAND),
@@ -144,6 +153,7 @@ pub(super) async fn open(
         record_bytes: Cell::new(0),
         has_dead_letters: Notify::new(),
         forwarding: Forwarding::default(),
+        forwarding_intents: Cell::new(0),
         published: Cell::new(0),
         predecessor: Cell::new(None),
         is_paused: Cell::new(false),
@@ -191,7 +201,15 @@ impl Store for LogStore {
     }
 
     fn append(&self, batch: Bytes, client: ClientKey, may_ack_early: bool) -> StoreFuture<'_, ()> {
-        Box::pin(self.append_within_limits(batch, client, may_ack_early))
+        Box::pin(self.append_within_limits(batch, client, may_ack_early, None))
+    }
+
+    fn reserve(&self, key: i64, demand: Demand) -> StoreFuture<'_, ()> {
+        Box::pin(self.reserve_room(key, demand))
+    }
+
+    fn append_reserved(&self, key: i64, batch: Bytes) -> StoreFuture<'_, ()> {
+        Box::pin(self.append_within_limits(batch, ClientKey::UNKNOWN, false, Some(key)))
     }
 
     fn add_holder<'a>(
@@ -350,7 +368,7 @@ impl Store for LogStore {
     }
 
     fn is_forwarding(&self) -> bool {
-        self.forwarding.has_rounds()
+        self.forwarding.has_rounds() || self.forwarding_intents.get() > 0
     }
 
     fn save_forwarding(&self) {
@@ -464,7 +482,7 @@ impl LogStore {
         let visible_end = self.share.horizon().visible_end;
         self.share.update(|machine, _| machine.set_back(visible_end));
         let (machine, mut tally) = (self.share.machine(), self.tally.borrow_mut());
-        if machine.held_offsets(name, offsets.clone()).next().is_some() {
+        if machine.held_count(name) > 0 && machine.held_offsets(name, offsets.clone()).next().is_some() {
             self.demand_from.set(self.demand_from.get().max(offsets.end));
             if self.selections.has_searches() {
                 for (range, level) in machine.held_ranges(name, offsets.clone()) {

@@ -87,9 +87,14 @@ impl Outlet {
 
     /// Counts a message that is about to be passed to the publisher.
     pub(super) fn count_publish(&self, message: &Message) {
-        self.session.messaging.traffic(ClientProtocol::Amqp).count_published(1, message.bytes());
         self.published.update(|count| count + 1);
         self.info.unconfirmed.set(self.published.get() - self.completed.get());
+        self.count_committed(message);
+    }
+
+    /// Counts a message that gets no confirm, because it was part of a transaction.
+    pub(super) fn count_committed(&self, message: &Message) {
+        self.session.messaging.traffic(ClientProtocol::Amqp).count_published(1, message.bytes());
         self.record(Event::Publish, 1);
     }
 

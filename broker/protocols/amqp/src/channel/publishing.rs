@@ -5,6 +5,7 @@ use broker_messaging::consume::{Receipt, Settlement};
 use broker_messaging::publish::Routes;
 use broker_messaging::stats::Event;
 use broker_messaging::temporary::reply::PSEUDO_QUEUE;
+use broker_messaging::transaction::{self, CommitError};
 use broker_metrics::protocols::ClientProtocol;
 use reactor::YieldBudget;
 use wire::amqp::frame::FrameKind;
@@ -90,28 +91,29 @@ impl OpenChannel {
     }
 
     pub(super) async fn commit(&self) -> Result<(), Exception> {
-        let mut transaction = self.take_transaction()?;
-        let partial = || ReplyCode::PreconditionFailed.because("partial tx completion");
-        let publisher = self.publisher();
-        let publish = async |(routes, content): (Routes, Content)| {
-            if !publisher.is_ready() {
-                publisher.ready().await;
-            }
-            self.send(&routes, &content);
-            Ok::<(), Exception>(())
-        };
-        transaction.send(publisher, publish).await?;
-        let settlements = transaction.settlements_once_stored(publisher).await.ok_or_else(partial)?;
-        if !settlements.is_empty() {
-            let mut yield_budget = YieldBudget::every(limits::STEPS_PER_YIELD);
-            for (_, receipt, settlement) in settlements {
-                self.apply_settlement(receipt, settlement);
-                yield_budget.step().await;
-            }
-            if !self.inbox().commit().await {
-                return Err(partial());
-            }
+        let (work, publisher) = (self.take_transaction()?, self.publisher());
+        let mut yield_budget = YieldBudget::every(limits::STEPS_PER_YIELD);
+        for (routes, Content { message, .. }) in &work.messages {
+            // The message goes to the queues that it was routed to, if the client may still publish it.
+            let checked =
+                publisher.route(&mut message.clone()).and_then(|_| publisher.check_queues(routes, message));
+            checked.map_err(|cause| CommitError::from(cause).to_exception())?;
+            yield_budget.step().await;
         }
+        let sends: Vec<_> =
+            work.messages.iter().map(|(routes, content)| (routes, &content.message)).collect();
+        let settlements = work.settlements.iter().map(|(_, receipt, settlement)| (*receipt, *settlement));
+        let settlements = (!work.settlements.is_empty()).then(|| (self.inbox(), settlements.collect()));
+        transaction::commit(publisher, &sends, settlements.as_slice())
+            .await
+            .map_err(|it| it.to_exception())?;
+        for (routes, content) in &work.messages {
+            self.report_if_unroutable(routes, content);
+            self.outlet.count_committed(&content.message);
+            yield_budget.step().await;
+        }
+        let acknowledged = work.settlements.iter().filter(|(.., it)| *it == Settlement::Acknowledge);
+        self.outlet.record(Event::Acknowledge, acknowledged.count() as u64);
         self.respond(TxCommitOk {});
         Ok(())
     }
@@ -190,8 +192,7 @@ impl OpenChannel {
         Ok(())
     }
 
-    fn send(&self, routes: &Routes, content: &Content) {
-        // A return must precede the confirm of its message.
+    fn report_if_unroutable(&self, routes: &Routes, content: &Content) {
         if routes.is_empty() && content.is_mandatory {
             self.outlet.put_return(&content.message);
             routes.count_return();
@@ -199,10 +200,15 @@ impl OpenChannel {
             self.outlet.record(Event::DropUnroutable, 1);
             self.publisher().count_if_dropped(ClientProtocol::Amqp, routes, &content.message);
         }
+    }
+
+    fn send(&self, routes: &Routes, content: &Content) {
+        // A return must precede the confirm of its message.
+        self.report_if_unroutable(routes, content);
         self.outlet.count_publish(&content.message);
         let (publisher, info, message) = (self.publisher(), &self.outlet.info, &content.message);
-        let is_unconfirmed = !info.has_confirms.get() && !info.is_transactional.get();
-        publisher.allow_early_confirms(!info.is_transactional.get());
+        let is_unconfirmed = !info.has_confirms.get();
+        publisher.allow_early_confirms(true);
         publisher.wait_for_queues(is_unconfirmed);
         if is_unconfirmed && routes.check_size(message).is_err() {
             publisher.send(&routes.without_failing(&self.session.messaging, message, false), message);

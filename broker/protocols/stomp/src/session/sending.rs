@@ -8,6 +8,7 @@ use wire::amqp::method::QueueDeclare;
 use wire::kafka::Str;
 
 use super::Session;
+use super::transactions::Pending;
 use crate::destination::{Destination, TEMP_QUEUE};
 use crate::failure::{Failure, Result};
 use crate::frame::{Command, Frame};
@@ -31,7 +32,8 @@ impl Session {
         self.publisher.allow_early_confirms(true);
         match self.grow_transaction(frame, limits::CONTENT_OVERHEAD_BYTES + message.bytes())? {
             Some(transaction) => {
-                transaction.messages.push((message.detached(), receipt.map(Str::detached), due_ms));
+                let receipt = receipt.map(Str::detached);
+                transaction.messages.push(Pending { message: message.detached(), routes, receipt, due_ms });
             }
             None => self.publish(&routes, &message, receipt),
         }
@@ -51,9 +53,13 @@ impl Session {
         Ok(self.publisher.delay(&routes, message, &queue, at_ms)?)
     }
 
-    pub(super) fn publish(&self, routes: &Routes, message: &Message, receipt: Option<&Str>) {
+    pub(super) fn count_if_unroutable(&self, routes: &Routes, message: &Message) {
         self.outlet.record(Event::DropUnroutable, routes.is_empty().into());
         self.publisher.count_if_dropped(ClientProtocol::Stomp, routes, message);
+    }
+
+    fn publish(&self, routes: &Routes, message: &Message, receipt: Option<&Str>) {
+        self.count_if_unroutable(routes, message);
         self.outlet.count_publish(message.bytes());
         self.publisher.wait_for_queues(receipt.is_none());
         // A failure closes the connection, which only the queue that a frame names may cause.

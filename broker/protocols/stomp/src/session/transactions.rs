@@ -1,7 +1,11 @@
 //! Serves `BEGIN`, `COMMIT` and `ABORT`.
 
 use broker_messaging::Message;
-use broker_messaging::consume::Settlement;
+use broker_messaging::consume::{Receipt, Settlement};
+use broker_messaging::publish::Routes;
+use broker_messaging::stats::Event;
+use broker_messaging::transaction::{self, CommitError};
+use wire::amqp::ReplyCode;
 use wire::kafka::Str;
 
 use super::Session;
@@ -12,8 +16,14 @@ use crate::outlet::DeliveryId;
 
 const HEADER: &str = "transaction";
 
-/// A message with its receipt and its delivery time.
-type Pending = (Message, Option<Str>, Option<i64>);
+/// A message of an open transaction.
+pub(super) struct Pending {
+    pub(super) message: Message,
+    pub(super) routes: Routes,
+    pub(super) receipt: Option<Str>,
+    /// The delivery time, in milliseconds since the Unix epoch.
+    pub(super) due_ms: Option<i64>,
+}
 
 /// The uncommitted work of a transaction. The receipt of a message is sent only once the message is stored.
 pub(super) type Transaction = broker_gateway::Transaction<Pending, (DeliveryId, Settlement)>;
@@ -35,25 +45,45 @@ impl Session {
     }
 
     pub(super) async fn commit(&mut self, frame: &Frame) -> Result {
-        let mut transaction = self.take_transaction(frame)?;
-        let publish = async |(mut message, receipt, due_ms): Pending| {
+        let mut work = self.take_transaction(frame)?;
+        self.flush().await?;
+        for Pending { message, routes, due_ms, .. } in &mut work.messages {
+            self.publisher.check_queues(routes, message).map_err(CommitError::from)?;
             // The bindings and permissions may have changed since `SEND`.
-            self.route(&mut message, due_ms)
-                .await
-                .map(|routes| self.publish(&routes, &message, receipt.as_ref()))
-        };
-        transaction.send(&self.publisher, publish).await?;
-        if transaction.settlements.is_empty() {
-            return Ok(());
-        }
-        let settlements = transaction.settlements_once_stored(&self.publisher).await;
-        let settlements =
-            settlements.filter(|_| self.outlet.is_all_stored()).ok_or_else(Failure::not_stored)?;
-        for (id, settlement) in settlements {
-            self.settle(id, settlement).await;
+            *routes = self.route(message, *due_ms).await.map_err(Failure::rolled_back)?;
             reactor::yield_if_needed().await;
         }
-        self.commit_settlements().await
+        let settlements = [(&*self.inbox, self.take_deliveries(&work.settlements).await?)];
+        let sends: Vec<_> = work.messages.iter().map(|it| (&it.routes, &it.message)).collect();
+        transaction::commit(&self.publisher, &sends, &settlements).await?;
+        for Pending { message, routes, receipt, .. } in &work.messages {
+            self.count_if_unroutable(routes, message);
+            self.outlet.count_committed(message.bytes());
+            receipt.iter().for_each(|receipt| self.outlet.put_receipt(receipt));
+            reactor::yield_if_needed().await;
+        }
+        let acknowledged = settlements[0].1.iter().filter(|(_, it)| *it == Settlement::Acknowledge);
+        self.outlet.record(Event::Acknowledge, acknowledged.count() as u64);
+        Ok(())
+    }
+
+    /// Removes the deliveries that the `ACK` and `NACK` frames of a transaction cover.
+    async fn take_deliveries(
+        &self,
+        frames: &[(DeliveryId, Settlement)],
+    ) -> Result<Vec<(Receipt, Settlement)>> {
+        if !frames.iter().all(|(id, _)| self.outlet.is_unsettled(*id)) {
+            let cause = ReplyCode::PreconditionFailed.because("a message was acknowledged outside of it");
+            return Err(CommitError::from(cause).into());
+        }
+        let mut settlements = Vec::new();
+        for &(id, settlement) in frames {
+            while let Some(receipt) = self.outlet.take_unsettled(id) {
+                settlements.push((receipt, settlement));
+                reactor::yield_if_needed().await;
+            }
+        }
+        Ok(settlements)
     }
 
     /// Ends the transaction that a frame names.
