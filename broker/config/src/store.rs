@@ -114,7 +114,7 @@ settings! {
         "storage.volatile" => volatile: bool = Some("false");
         /// How produced batches are validated. full: every record is validated, as in Kafka. header: only the
         /// batch header and CRC are validated, so a faulty or malicious client can store malformed records.
-        /// Topics without delay.enable then also ignore delay headers. Compacted topics are always fully validated.
+        /// It applies only to topics with delay.headers.ignore=true, and never to compacted ones or with delay.enable.
         "record.validation" => record_validation: RecordValidation = Some("full"),
             check: Check::OneOf(RecordValidation::WORDS);
     }

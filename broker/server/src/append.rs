@@ -348,9 +348,12 @@ impl<'a> Staging<'a> {
         version: i16,
         acks: Acks,
     ) -> Slot {
+        // A topic that rejects delays must see the headers of all records.
+        let ignores_delays =
+            || self.context.shard.with_image(|image| image.ignores_delay_headers(&target.id.topic));
         let depth = match self.context.config.store.record_validation {
-            RecordValidation::Full => ValidationDepth::Records,
-            RecordValidation::Header => ValidationDepth::Header,
+            RecordValidation::Header if ignores_delays() => ValidationDepth::Header,
+            RecordValidation::Header | RecordValidation::Full => ValidationDepth::Records,
         };
         let clocks = self.context.shard.store.age_clock().bounds();
         let has_codec = validate::involves_compression(records.as_deref(), &target.config);

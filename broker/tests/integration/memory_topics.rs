@@ -83,6 +83,7 @@ fn partition_gets_further_offsets_without_losing_records() {
         1,
         &[
             "record.validation=header",
+            "delay.headers.ignore=true",
             "message.max.bytes=20MB",
             "memory.topics.bytes=200MB",
             "commit.log.bytes=64MiB",

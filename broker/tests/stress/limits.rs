@@ -810,7 +810,7 @@ fn slowly_read_response_arrives_intact() {
 
 #[test]
 fn header_validation_rejects_impossible_record_count() {
-    let broker = Broker::spawn(&["record.validation=header"]);
+    let broker = Broker::spawn(&["record.validation=header", "delay.headers.ignore=true"]);
     let topic = Admin::new(&broker).create("claims", 1);
     let mut stream = connect(&broker);
     for (offset, codec) in [Codec::None, Codec::Zstd].into_iter().enumerate() {

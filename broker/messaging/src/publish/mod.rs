@@ -5,10 +5,12 @@
 //! | `validation` | checks the properties of a message from a client |
 //! | `shoveled` | restores the exchange and routing key of a message from a shovel |
 //! | `routing` | follows bindings from an exchange to queues |
+//! | `delay_headers` | rejects the delays that a destination would not honor |
 //! | `delivery_time` | holds messages back until their delivery time |
 //! | `duplicates` | prepares queues for messages with a duplicate ID |
 //! | `sender` | copies a message to its destinations, and applies backpressure |
 //! | `batch`, `outbox` | gather the messages of all channels for one queue, and send them exactly once |
+//! | `sends` | packs the messages of a transaction, and appends them after its commit |
 //! | `namespace_rate` | applies the produce rate of a namespace |
 //! | `confirms` | turns the results of batches into confirms in channel order |
 //! | [`fences`] | rejects the messages of an MQTT connection that has been replaced |
@@ -21,6 +23,7 @@
 mod batch;
 mod confirms;
 pub mod copies;
+mod delay_headers;
 mod delivery_time;
 mod duplicates;
 pub mod fences;
@@ -34,6 +37,7 @@ pub mod route_test;
 pub(crate) mod routing;
 pub mod rules;
 mod sender;
+pub(crate) mod sends;
 mod shoveled;
 pub(crate) mod stamped;
 mod validation;
@@ -160,8 +164,8 @@ impl Publisher {
     }
 
     /// Sets whether queues with `durability=async` or `replication=async` may confirm the following messages before
-    /// they are committed. By default they may not, which transactions need, and so does a caller that deletes the
-    /// original of a confirmed message.
+    /// they are committed. By default they may not, which a caller needs if it deletes the original of a
+    /// confirmed message.
     pub fn allow_early_confirms(&self, is_allowed: bool) {
         self.sender.confirms.allows_early_confirms.set(is_allowed);
     }
@@ -187,7 +191,7 @@ impl Publisher {
         routes
     }
 
-    /// Authorizes, validates (`user_id`, `expiration`, `CC`, `BCC`) and routes a message, and removes its `BCC`.
+    /// Authorizes, validates (`user_id`, `expiration`, `CC`, `BCC`, delays) and routes a message, and removes its `BCC`.
     /// Unless it comes from MQTT or from a shovel, it also loses the header `x-mqtt-topic`.
     pub fn route(&self, message: &mut Message) -> Result<Routes, Exception> {
         let routes = self.validate_and_route(message)?;
@@ -215,7 +219,7 @@ impl Publisher {
             && last.exchange == message.exchange
             && last.routing_key == message.routing_key
         {
-            return Ok(last.routes.clone());
+            return self.check_delay_headers(&topology, last.routes.clone(), message);
         }
         self.has_quota.set(self.quota().is_some());
         self.namespace_rate.refresh();
@@ -227,7 +231,7 @@ impl Publisher {
             message.routing_key[..].clone_into(&mut last.routing_key);
             last.routes = routes.clone();
         }
-        Ok(routes)
+        self.check_delay_headers(&topology, routes, message)
     }
 
     /// Turns the result of [`Self::route`] into routes that hold the message back until `at_ms`, in milliseconds since
@@ -248,12 +252,7 @@ impl Publisher {
     /// Copies a message into the pending batch of each destination. An unroutable message counts as stored, and may
     /// be confirmed during this call. One that fails [`Routes::check_size`] is rejected, and reaches no destination.
     pub fn send(&self, routes: &Routes, message: &Message) {
-        if self.has_quota.get() {
-            self.uncharged_bytes.update(|bytes| bytes + message.bytes());
-        }
-        if self.namespace_rate.is_limited() {
-            self.namespace_rate.count(message.bytes());
-        }
+        self.charge_quotas(message);
         match routes.check_size(message) {
             Ok(()) => self.sender.send(routes, message),
             Err(exception) => {
@@ -328,6 +327,15 @@ impl Publisher {
         self.sender.ready().await;
     }
 
+    fn charge_quotas(&self, message: &Message) {
+        if self.has_quota.get() {
+            self.uncharged_bytes.update(|bytes| bytes + message.bytes());
+        }
+        if self.namespace_rate.is_limited() {
+            self.namespace_rate.count(message.bytes());
+        }
+    }
+
     fn may_exceed_space(&self) -> bool {
         self.has_had_extra_keys.get()
             && blocked_reason_in(&self.sender.messaging, &self.client.vhost).is_some()
@@ -337,16 +345,6 @@ impl Publisher {
     pub async fn flush(&self) {
         self.namespace_rate.finish_turn();
         self.sender.confirms.flush().await;
-    }
-
-    /// Returns the number of messages that were passed to [`Self::send`].
-    pub fn sent(&self) -> u64 {
-        self.sender.confirms.last_sent()
-    }
-
-    /// Returns the number, from 1, of the last message that was reported as not stored, or 0 if there is none.
-    pub fn last_failed(&self) -> u64 {
-        self.sender.confirms.last_failed.get()
     }
 
     /// Routes a message from a shovel, restores it, and makes this publisher ordered.

@@ -39,7 +39,7 @@ use crate::{Message, Messaging, Topology, mqtt};
 pub struct Routes(Option<Rc<Destinations>>);
 
 /// The contents of [`Routes`].
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct Destinations {
     pub(super) queues: SmallVec<[(Arc<QueueDefinition>, Placement); 1]>,
     /// The virtual host, if the routing key is a direct reply-to address.
@@ -110,10 +110,21 @@ impl Routes {
     #[must_use]
     pub fn without_failing(&self, messaging: &Messaging, message: &Message, skips_full: bool) -> Self {
         let Some(all) = &self.0 else { return Self(None) };
-        let mut rest = Destinations::clone(all);
+        self.without(messaging, |queue, placement| {
+            all.check_size(queue, placement, message).is_err()
+                || (skips_full && receiver::is_blocking(messaging, queue))
+        })
+    }
+
+    /// Removes some destinations, and counts their copies as discarded.
+    pub(super) fn without(
+        &self,
+        messaging: &Messaging,
+        is_removed: impl Fn(&QueueDefinition, &Placement) -> bool,
+    ) -> Self {
+        let Some(mut rest) = self.0.as_deref().cloned() else { return Self(None) };
         rest.queues.retain(|(queue, placement)| {
-            let fails = all.check_size(queue, placement, message).is_err()
-                || (skips_full && receiver::is_blocking(messaging, queue));
+            let fails = is_removed(queue, placement);
             if fails {
                 count_not_stored(messaging, queue);
             }
@@ -157,6 +168,23 @@ impl Routes {
         self.0.iter().flat_map(|destinations| &destinations.queues).map(|(queue, _)| queue)
     }
 
+    pub(super) fn destinations(&self) -> Option<&Destinations> {
+        self.0.as_deref()
+    }
+
+    /// Returns whether a destination keeps the message in a log.
+    pub(crate) fn has_stored_queue(&self) -> bool {
+        self.queues().any(|queue| queue.topic().is_some())
+    }
+
+    /// Counts a message in the statistics of its exchange.
+    pub(crate) fn count_published(&self) {
+        if let Some((destinations, counters)) = self.destinations().zip(self.exchange_counters()) {
+            counters.published_in.update(|count| count + 1);
+            counters.published_out.update(|count| count + destinations.queues.len() as u64);
+        }
+    }
+
     pub(super) fn exchange_counters(&self) -> Option<&ExchangeCounters> {
         self.0.as_ref()?.counters.as_deref()
     }
@@ -186,6 +214,10 @@ impl From<Destinations> for Routes {
 }
 
 impl Destinations {
+    pub(super) fn has_any(&self) -> bool {
+        !self.queues.is_empty() || self.reply_vhost.is_some() || self.mqtt_vhost.is_some()
+    }
+
     fn check_size(
         &self,
         queue: &QueueDefinition,
@@ -301,10 +333,7 @@ impl Sender {
             return;
         };
         let copies = destinations.queues.len();
-        if let Some(counters) = &destinations.counters {
-            counters.published_in.update(|count| count + 1);
-            counters.published_out.update(|count| count + copies as u64);
-        }
+        routes.count_published();
         let mqtt = destinations
             .mqtt_vhost
             .as_ref()
@@ -331,11 +360,7 @@ impl Sender {
         let (timestamp_ms, shared) = (reactor::wall_clock_ms(), OnceCell::new());
         let is_wide = copies > 1 && copies * message.bytes() > EAGER_COPIES_BYTES_MAX;
         for (queue, placement) in &destinations.queues {
-            let with_bcc = destinations.properties_with_bcc.as_ref().filter(|_| queue.is_delay_queue);
-            let with_bcc =
-                with_bcc.map(|properties| Message { properties: properties.clone(), ..message.clone() });
-            let edited =
-                placement.keyed(message).inspect(|_| self.messaging.rules.sent_to_kafka.add(1)).or(with_bcc);
+            let edited = self.edited_copy(queue, placement, destinations, message);
             let shared = (is_wide && edited.is_none())
                 .then(|| shared.get_or_init(|| SharedMessage::new(message, timestamp_ms)));
             let message = edited.as_ref().unwrap_or(message);
@@ -351,8 +376,47 @@ impl Sender {
             };
             self.push(placement, &entry);
         }
+        self.advance_position(message);
+    }
+
+    /// Returns the copy of a message for a rule or a delay queue, if that differs from the message.
+    pub(super) fn edited_copy(
+        &self,
+        queue: &QueueDefinition,
+        placement: &Placement,
+        destinations: &Destinations,
+        message: &Message,
+    ) -> Option<Message> {
+        let with_bcc = destinations.properties_with_bcc.as_ref().filter(|_| queue.is_delay_queue);
+        let with_bcc =
+            with_bcc.map(|properties| Message { properties: properties.clone(), ..message.clone() });
+        placement.keyed(message).inspect(|_| self.messaging.rules.sent_to_kafka.add(1)).or(with_bcc)
+    }
+
+    /// Returns the place to which the copy of a message for a queue is appended.
+    pub(super) fn target_of(
+        &self,
+        queue: &QueueDefinition,
+        placement: &Placement,
+        message: &Message,
+    ) -> Target {
+        let Placement::Partitioned { topic, partitions, .. } = *placement else {
+            return Target::Queue(queue.id);
+        };
+        Target::Source(
+            topic,
+            self.partition_of(placement.keyed(message).as_ref().unwrap_or(message), partitions),
+        )
+    }
+
+    pub(super) fn advance_position(&self, message: &Message) {
         self.position
             .update(|position| position.wrapping_add((COPY_OVERHEAD_BYTES + message.bytes()) as u64));
+    }
+
+    fn partition_of(&self, message: &Message, partitions: usize) -> i32 {
+        let sticky = || (self.position.get() / STICKY_PARTITION_BYTES) as usize % partitions;
+        message.partition_of_group(partitions).unwrap_or_else(sticky) as i32
     }
 
     pub(super) fn is_ready(&self) -> bool {
@@ -407,8 +471,7 @@ impl Sender {
         let outbox_bytes = match *placement {
             Placement::Fixed(ref outbox) => outbox.push(&self.messaging, entry, BATCH_BYTES_MAX),
             Placement::Partitioned { topic, partitions, batch_bytes_max, .. } => {
-                let sticky = || (self.position.get() / STICKY_PARTITION_BYTES) as usize % partitions;
-                let partition = entry.message.partition_of_group(partitions).unwrap_or_else(sticky) as i32;
+                let partition = self.partition_of(entry.message, partitions);
                 let outbox = Outbox::of(
                     &self.messaging,
                     Target::Source(topic, partition),

@@ -176,9 +176,15 @@ fn pending_records_are_delivered_after_delays_are_turned_off() {
 #[test]
 fn delays_apply_when_the_broker_validates_only_batch_headers() {
     let broker = Broker::spawn(&["record.validation=header"]);
-    let topic = Topic::create(&broker, &[DELAY_ENABLED]);
+    let topic = Topic::create(&broker, &[DELAY_ENABLED, ("delay.headers.ignore", "true")]);
     topic.send(&[&format!("hidden {NEXT_HOUR}"), "visible"]);
     assert_eq!(topic.values(1), ["visible"]);
+    let plain = Topic::create(&broker, &[]);
+    assert!(plain.rejection(&[&format!("early {NEXT_HOUR}")]).contains("delay.enable=true"));
+    assert!(plain.rejection(&["half x-half=g"]).contains("delay.enable=true"));
+    plain.configure(&[("delay.headers.ignore", "true")]);
+    plain.send(&[&format!("own {NEXT_HOUR}")]);
+    assert_eq!(plain.values(1), ["own"]);
 }
 
 #[test]
