@@ -100,6 +100,7 @@ fn describe_record(image: &MetadataImage, record: &Record) -> Option<String> {
         | Record::LogStart { .. }
         | Record::UnprovenElection { .. }
         | Record::WantedReplicas { .. }
+        | Record::TopicCreator { .. }
         | Record::Loss(_)
         | Record::Disks { .. }
         | Record::Remote(_)

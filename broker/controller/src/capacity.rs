@@ -3,6 +3,8 @@
 //! The node that receives a request checks it against its own configuration. The limits only reject changes, so
 //! metadata that exceeds them still loads.
 
+pub(crate) mod shares;
+
 use broker_config::BrokerConfig;
 use broker_ledger::{Budget, Plan};
 use broker_metadata::image::MetadataImage;

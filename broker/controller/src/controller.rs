@@ -19,6 +19,7 @@ use std::task::Poll;
 use async_channel::{Receiver, Sender};
 use broker_config::BrokerConfig;
 use broker_metadata::access::audit;
+use broker_metadata::creators::Creator;
 use broker_metadata::image::{MetadataImage, TopicChange};
 use broker_metadata::quota_buckets::QuotaBuckets;
 use broker_metadata::records::Record;
@@ -30,6 +31,7 @@ use tokio::sync::watch;
 use tracing::{error, info};
 use wire::kafka::ErrorCode;
 
+use crate::capacity::shares;
 use crate::command::{Command, CommandContext, CommandError, Decision, Mode, Outcomes};
 use crate::commands::namespaces;
 use crate::jobs::{Job, Jobs, find_duplicates};
@@ -137,7 +139,7 @@ impl RequestState {
     fn accept(
         &self,
         round: &mut Round,
-        records: Vec<Record>,
+        mut records: Vec<Record>,
         mutated: usize,
     ) -> Result<Vec<String>, CommandError> {
         let applies = self.mode == Mode::Apply;
@@ -157,7 +159,11 @@ impl RequestState {
             };
         let changes =
             if is_audited { audit_summary::describe_changes(&round.image, &records) } else { Vec::new() };
-        round.accept(records, self.mode, self.has_namespace_quotas)?;
+        let creator = shares::creator_of(&round.image, &round.config, &self.session);
+        if let Some(creator) = creator {
+            shares::charge(&round.image, creator, &mut records);
+        }
+        round.accept(records, self.mode, self.has_namespace_quotas, creator)?;
         if let Some(quota) = quota {
             quota.record(&round.mutation_buckets, mutated);
         }
@@ -481,8 +487,15 @@ impl Round {
         Self::new(&config, &MetadataImage::empty(local).unwrap(), Capacity::Unrestricted)
     }
 
-    /// Applies a command's records to the round's image, or only checks them for a validate-only request.
-    fn accept(&mut self, records: Vec<Record>, mode: Mode, has_quotas: bool) -> Result<(), CommandError> {
+    /// Applies a command's records to the round's image, or only checks them for a validate-only request. They must
+    /// fit in the shares of `creator`.
+    fn accept(
+        &mut self,
+        records: Vec<Record>,
+        mode: Mode,
+        has_quotas: bool,
+        creator: Option<Creator>,
+    ) -> Result<(), CommandError> {
         if records.is_empty() {
             return Ok(());
         }
@@ -491,7 +504,7 @@ impl Round {
         if mode == Mode::Apply && self.capacity < Capacity::needed_by(&records) && !is_internal_topic {
             return Err(CommandError::new(ErrorCode::KafkaStorageError, DISK_FULL_MESSAGE));
         }
-        match (self.apply(&records, is_internal_topic, has_quotas), mode) {
+        match (self.apply(&records, is_internal_topic, has_quotas, creator), mode) {
             (Ok(changes), Mode::Apply) => {
                 self.needs_topic_refresh =
                     records.iter().any(|record| matches!(record, Record::BrokerConfig { .. }));
@@ -513,6 +526,7 @@ impl Round {
         records: &[Record],
         is_internal_topic: bool,
         has_quotas: bool,
+        creator: Option<Creator>,
     ) -> Result<Vec<TopicChange>, CommandError> {
         let bytes_before = self.image.accounted_bytes();
         let counts_before = capacity::Counts::of(&self.image);
@@ -527,6 +541,9 @@ impl Round {
             namespaces::check_quotas(&self.image, &namespaces_before, records, &changes)?;
         }
         capacity::check_queues(&self.image, &self.config, counts_before, records)?;
+        if let Some(creator) = creator {
+            shares::check(&self.image, &self.config, counts_before, creator, &changes)?;
+        }
         let limit = capacity::metadata_bytes_limit(&self.image, &self.config);
         if self.image.accounted_bytes() > limit.max(bytes_before) && !is_internal_topic {
             let text = format!(

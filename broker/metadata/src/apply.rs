@@ -22,6 +22,7 @@ use storage::types::{LeaderEpoch, LogId, Offset};
 use wire::kafka::{Str, Uuid};
 
 use crate::client_quotas::{Quota, QuotaEntity};
+use crate::creators::Creator;
 use crate::image::{InconsistentMetadata, MetadataImage, ShardLoads, Topic, TopicChange};
 use crate::min_isr::REPLICATED_MIN_ISR;
 use crate::partition::{Partition, Replica};
@@ -303,6 +304,7 @@ impl<'a> ImageBuilder<'a> {
                 self.partition_mut(Uuid(*topic), *index)?.unproven_epoch = LeaderEpoch(*epoch);
             }
             Record::WantedReplicas { topic, count } => self.touch(Uuid(*topic))?.wanted_replicas = *count,
+            Record::TopicCreator { topic, user } => self.touch(Uuid(*topic))?.creator = Creator(*user),
             Record::Loss(record) => Arc::make_mut(&mut self.image.losses).apply(record),
             Record::Registration(registration) => {
                 self.node_or_insert(registration.node, true).registration = Some((**registration).clone());
@@ -405,6 +407,7 @@ impl<'a> ImageBuilder<'a> {
             name: Str::from(name.to_owned()),
             internal: topic_name::is_internal(name),
             wanted_replicas: 0,
+            creator: Creator::NONE,
             partitions: Vec::with_capacity(1),
             overrides: Arc::clone(&self.image.override_sets.empty),
             config: Arc::clone(&self.image.default_config),
@@ -530,6 +533,7 @@ impl<'a> ImageBuilder<'a> {
             self.image.messaging.owners.remove(&ForwardId::View(topic.name.to_string()));
         }
         self.image.messaging.namespaces.count_topic(Some(&topic), None);
+        self.image.creators.replace(Some(topic.charge()), None);
         self.image.remote.retire(id.0);
         self.image.accounted_bytes -= accounting::topic_bytes(&topic);
         self.note_change(TopicChange::Removed(topic));
@@ -579,6 +583,7 @@ impl<'a> ImageBuilder<'a> {
         self.image.accounted_bytes += accounting::topic_bytes(&after);
         self.image.views.insert(&after);
         self.image.messaging.namespaces.count_topic(before.as_deref(), Some(&after));
+        self.image.creators.replace(before.as_deref().map(Topic::charge), Some(after.charge()));
         self.note_change(match before {
             Some(before) => TopicChange::Changed { before, after },
             None => TopicChange::Created(after),

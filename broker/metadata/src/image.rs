@@ -23,6 +23,7 @@ use wire::kafka::{Str, Uuid};
 use crate::accounting::OVERRIDES_OVERHEAD_BYTES;
 use crate::acls::Acls;
 use crate::client_quotas::ClientQuotas;
+use crate::creators::{Creator, CreatorCounts};
 use crate::links::Links;
 use crate::messaging::vhost::Definitions;
 use crate::min_isr::REPLICATED_MIN_ISR;
@@ -51,6 +52,8 @@ pub struct Topic {
     /// The replication factor to which the partitions grow as nodes join, or 0. Only a topic whose factor was capped at
     /// the number of nodes has one.
     pub wanted_replicas: u16,
+    /// The ordinary user who last added partitions, and to whose share all of them count.
+    pub creator: Creator,
     /// The partitions, ordered by index. A [view](crate::view_topic) has none.
     pub partitions: Vec<Partition>,
     /// The settings that were set explicitly on the topic.
@@ -63,6 +66,11 @@ impl Topic {
     /// Returns the partition with this index, if it exists.
     pub fn partition(&self, index: i32) -> Option<&Partition> {
         usize::try_from(index).ok().and_then(|index| self.partitions.get(index))
+    }
+
+    /// Returns the creator, with the number of partitions that the topic adds to its share.
+    pub(crate) fn charge(&self) -> (Creator, usize) {
+        (self.creator, self.partitions.len())
     }
 
     /// Returns the `min.insync.replicas` that applies to one of the topic's partitions, capped at its number of
@@ -191,6 +199,7 @@ pub struct MetadataImage {
     pub(crate) stale_from: Option<Str>,
     pub(crate) next_log: LogId,
     pub(crate) partition_count: usize,
+    pub(crate) creators: CreatorCounts,
     pub(crate) accounted_bytes: u64,
     pub(crate) shard_loads: BTreeMap<NodeId, ShardLoads>,
     /// For each preferred leader, a slot above those of all its partitions.
@@ -258,6 +267,7 @@ impl MetadataImage {
             stale_from: None,
             next_log: LogId(1),
             partition_count: 0,
+            creators: CreatorCounts::default(),
             accounted_bytes: 0,
             shard_loads: BTreeMap::new(),
             next_slots: BTreeMap::new(),
@@ -513,6 +523,11 @@ impl MetadataImage {
     /// Returns the number of partitions.
     pub fn partition_count(&self) -> usize {
         self.partition_count
+    }
+
+    /// Returns the number of partitions that are charged to a creator.
+    pub fn partitions_of_creator(&self, creator: Creator) -> usize {
+        self.creators.get(creator)
     }
 
     /// Returns the estimated memory, in bytes, used by topic names, configuration overrides, quotas and AMQP

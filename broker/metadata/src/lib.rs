@@ -10,6 +10,7 @@ mod accounting;
 pub mod acls;
 pub mod apply;
 pub mod client_quotas;
+pub mod creators;
 pub mod describe;
 pub mod disks;
 mod durability;

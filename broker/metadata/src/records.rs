@@ -234,6 +234,13 @@ pub enum Record {
         /// The replication factor, or 0 to keep the current replicas.
         count: u16,
     },
+    /// Sets [`Topic::creator`](crate::image::Topic::creator).
+    TopicCreator {
+        /// The topic id.
+        topic: TopicIdBytes,
+        /// The hash of the user's name.
+        user: u32,
+    },
 }
 
 impl Record {
@@ -265,6 +272,7 @@ impl Record {
             | Self::LogStart { .. }
             | Self::UnprovenElection { .. }
             | Self::WantedReplicas { .. }
+            | Self::TopicCreator { .. }
             | Self::LostDisk { .. }
             | Self::Disks { .. }
             | Self::RemoveNode { .. }

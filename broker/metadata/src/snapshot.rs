@@ -1,6 +1,7 @@
 //! Converts an image into the minimal sequence of records that rebuilds it, which is the content of a
 //! snapshot.
 
+use crate::creators::Creator;
 use crate::image::{MetadataImage, Topic};
 use crate::records::Record;
 use crate::version::NodeRoles;
@@ -101,6 +102,9 @@ fn topic_records(topic: &Topic) -> Vec<Record> {
     }));
     if topic.wanted_replicas > 0 {
         records.push(Record::WantedReplicas { topic: id, count: topic.wanted_replicas });
+    }
+    if topic.creator != Creator::NONE {
+        records.push(Record::TopicCreator { topic: id, user: topic.creator.0 });
     }
     records.extend(topic.overrides.iter().map(|(name, value)| Record::TopicConfig {
         topic: id,

@@ -59,6 +59,13 @@ pub const WANTED_REPLICAS: Gate = Gate {
     is_used_by: |record| matches!(record, Record::WantedReplicas { .. }),
 };
 
+/// The record of the user who has created a topic. Until then, users and namespaces have no shares of the partitions.
+pub const TOPIC_CREATORS: Gate = Gate {
+    version: 28,
+    feature: "Recording the creator of a topic",
+    is_used_by: |record| matches!(record, Record::TopicCreator { .. }),
+};
+
 /// The symptom of a dead-letter route that leads nowhere, in the reports that nodes exchange.
 pub const DEAD_END_FINDINGS: Gate =
     Gate { version: 28, feature: "Reporting dead-letter routes", is_used_by: |_| false };
@@ -71,14 +78,20 @@ pub const FORWARDED_PRODUCE: Gate =
 pub const RETENTION_QUERIES: Gate =
     Gate { version: 28, feature: "Keeping consumed records for consumer groups", is_used_by: |_| false };
 
+/// The intents of AMQP and STOMP transactions in the state of queues, and the calls that commit them.
+pub const ATOMIC_COMMITS: Gate =
+    Gate { version: 28, feature: "Committing atomically", is_used_by: |_| false };
+
 /// The features that are newer than [`OLDEST`].
 const GATES: &[Gate] = &[
     USER_INCARNATIONS,
     NODE_WIDE_CALLS,
     RETENTION_QUERIES,
+    ATOMIC_COMMITS,
     FORWARDED_PRODUCE,
     DEAD_END_FINDINGS,
     WANTED_REPLICAS,
+    TOPIC_CREATORS,
     REJECTED_DELAYS,
     #[cfg(any(test, feature = "test-support"))]
     Gate {

@@ -7,6 +7,7 @@ mod definitions;
 mod delays;
 mod message_size;
 mod oauth;
+mod partition_shares;
 mod queue_limit;
 mod silent_nodes;
 mod temporary_topics;

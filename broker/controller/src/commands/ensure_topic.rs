@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use broker_config::BrokerConfig;
+use broker_metadata::creators::Creator;
 use broker_metadata::image::{MetadataImage, Topic};
 use broker_metadata::view::{Operation, TopicRef};
 use broker_metadata::{internal_topic, topic_name};
@@ -10,7 +11,7 @@ use reactor::resource::Share;
 use wire::kafka::{ErrorCode, Str};
 
 use super::create_topic::{CreateTopic, CreatedTopic, create};
-use crate::capacity::partition_limit;
+use crate::capacity::{partition_limit, shares};
 use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult, Mode};
 
 /// Creates the topic with this name unless it exists.
@@ -49,18 +50,21 @@ impl Command for CreateOnFirstUse {
     }
 }
 
-/// Checks that automatic creation leaves as many partitions free as exist, so that a client with ever new topic names
-/// cannot block explicit creation. Topics do not record how they were created, so all of them count.
+/// Checks automatic creation for a client without a [share](shares) of its own, so that ever new topic names cannot block
+/// explicit creation. Topics do not record how they were created, so it is charged for all partitions without a creator.
 fn check_share(context: &CommandContext<'_>, topic: &CreatedTopic) -> Result<(), CommandError> {
     let existing = context.image.partition_count();
     let limit = partition_limit(context.image, context.config).partitions as usize;
-    let room = Share::HALF.room(existing, limit.saturating_sub(existing));
-    if topic.partitions as usize <= room || topic_name::is_internal(&topic.name) {
+    let held = context.image.partitions_of_creator(Creator::NONE);
+    if topic.partitions as usize <= Share::HALF.room(held, limit.saturating_sub(existing))
+        || topic_name::is_internal(&topic.name)
+        || shares::creator_of(context.image, context.config, context.session).is_some()
+    {
         return Ok(());
     }
     let message = format!(
-        "The cluster has {existing} partitions, and automatic topic creation stops at half of the limit of {limit}. \
-         Create the topic explicitly, or delete unused topics."
+        "The cluster has {existing} of at most {limit} partitions, and automatic topic creation stops at half of \
+         those that no user is charged for. Create the topic explicitly, or delete unused topics."
     );
     Err(CommandError::new(ErrorCode::PolicyViolation, message))
 }

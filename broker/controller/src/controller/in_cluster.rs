@@ -691,7 +691,7 @@ impl Round {
 
     /// Applies records that no client requested. Returns whether they were accepted.
     fn accept_internal(&mut self, records: Vec<Record>) -> bool {
-        self.accept(records, Mode::Apply, false).is_ok()
+        self.accept(records, Mode::Apply, false, None).is_ok()
     }
 }
 

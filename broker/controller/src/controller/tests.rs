@@ -204,7 +204,7 @@ fn rejected_and_validated_decisions_leave_no_trace_in_the_round() {
     let mut create = |names: &[&str], mode| {
         let record =
             |name: &&str| Record::Topic { topic: [name.as_bytes()[0]; 16], name: (*name).to_owned() };
-        round.accept(names.iter().map(record).collect(), mode, true).is_ok()
+        round.accept(names.iter().map(record).collect(), mode, true, None).is_ok()
     };
     assert!(create(&["a"], Mode::Apply) && !create(&["b", "a"], Mode::Apply));
     assert!(create(&["c"], Mode::Apply) && create(&["d"], Mode::ValidateOnly) && create(&["e"], Mode::Apply));

@@ -103,6 +103,11 @@ impl Definitions {
         self.queue_count() + self.source_readers.iter().map(further).sum::<usize>()
     }
 
+    /// Returns the part of [`Self::queue_part_count`] for the queues that read an existing topic.
+    pub fn source_part_count(&self, partitions: impl Fn(&Uuid) -> usize) -> usize {
+        self.source_readers.iter().map(|(topic, readers)| readers * partitions(topic)).sum()
+    }
+
     /// Returns the queues that keep their messages in a topic, including those with `x-source` and delay queues.
     pub fn queues_of_topic(&self, topic: &Uuid) -> impl Iterator<Item = &Arc<QueueDefinition>> + use<'_> {
         let pairs = self.topic_queues.range((*topic, Uuid::ZERO)..=(*topic, Uuid([u8::MAX; 16])));

@@ -153,6 +153,7 @@ fn records_keep_their_format() {
         Record::Loss(Box::new(LossRecord::Clear)),
         AccessRecord::Disabled { user: "bob".into(), is_disabled: true }.into(),
         Record::WantedReplicas { topic, count: 3 },
+        Record::TopicCreator { topic, user: crate::creators::Creator::named("bob").0 },
     ];
     assert_variants!("record", [samples(), quota_and_group_samples(), others].concat());
     let kinds = [OperationKind::Create, OperationKind::Check, OperationKind::Delete, OperationKind::Restore];

@@ -304,6 +304,7 @@ mod tests {
             name: name.into(),
             internal: false,
             wanted_replicas: 0,
+            creator: broker_metadata::creators::Creator::NONE,
             partitions: Vec::new(),
             overrides: Arc::new(overrides),
             config,
