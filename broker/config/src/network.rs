@@ -16,7 +16,7 @@ settings! {
         "max.connections" => max_connections: i32 = Some("2147483647"), check: Check::AtLeast(0);
         /// The maximum number of open connections from one IP address. Further connections are closed. If not
         /// set, an address may have 64 times as many as remain free of max.connections, or else of one connection
-        /// per 10 KiB of the node's memory.
+        /// per 10 KiB of the node's memory. It leaves at least 4, or an eighth of a limit below 32.
         "max.connections.per.ip" => max_connections_per_ip: i32 = Some("2147483647"), check: Check::AtLeast(0);
         /// Per-host overrides of max.connections.per.ip, as a comma-separated list of host:count.
         "max.connections.per.ip.overrides" => max_connections_per_ip_overrides: Vec<String> = None;

@@ -29,12 +29,26 @@ fn connect(broker: &Broker, host: u8) -> TcpStream {
 
 #[test]
 fn one_address_leaves_connections_for_others() {
-    let broker = Broker::spawn(&["cores=2", "max.connections=130"]);
-    let mut open: Vec<_> = (0..128).map(|_| connect(&broker, 2)).collect();
+    let broker = Broker::spawn(&["cores=2", "max.connections=390"]);
+    let mut open: Vec<_> = (0..384).map(|_| connect(&broker, 2)).collect();
     assert!((0..20).all(|_| try_connect(&broker, 2).is_none()), "the share applies across all shards");
     assert!(try_connect(&broker, 3).is_some());
     drop(open.pop());
     connect(&broker, 2);
+}
+
+#[test]
+fn one_address_leaves_a_few_connections_of_a_small_limit() {
+    let broker = Broker::spawn(&["cores=2", "max.connections=40"]);
+    let _first: Vec<_> = (0..36).map(|_| connect(&broker, 2)).collect();
+    assert!((0..20).all(|_| try_connect(&broker, 2).is_none()));
+    let _second: Vec<_> = (0..4).map(|_| connect(&broker, 3)).collect();
+}
+
+#[test]
+fn one_address_may_use_all_of_a_tiny_limit() {
+    let broker = Broker::spawn(&["max.connections=7"]);
+    let _open: Vec<_> = (0..7).map(|_| connect(&broker, 2)).collect();
 }
 
 #[test]

@@ -372,7 +372,7 @@ fn consumer_quota_spans_connections() {
 
 #[test]
 fn throttled_clients_release_connections_on_disconnect() {
-    let broker = Broker::spawn(&["max.connections=20"]);
+    let broker = Broker::spawn(&["max.connections=20", "max.connections.per.ip=1000"]);
     let topic = Admin::new(&broker).create("quota", 1);
     Client::new(&broker, "admin").set(Some("limited"), &[(PRODUCER_RATE, Some(1_000.0))]);
     for _ in 0..3 {

@@ -16,6 +16,11 @@ use crate::context::Context;
 /// The memory that the default capacity assumes for a connection. It admits all devices for which a node has MQTT
 /// sessions, even if they come through one load balancer.
 const IDLE_CONNECTION_BYTES: u64 = 10 << 10;
+/// The number of connections that an address leaves free at least, because its share of a small limit is all of it. This
+/// is enough for a Kafka client, which needs more than one.
+const RESERVED_CONNECTIONS: usize = 4;
+/// That reserve is at most this fraction of what the address could have, so that a tiny limit stays usable.
+const RESERVE_DIVISOR: usize = 8;
 /// The number of address buckets of a [`ClientKey`](reactor::resource::ClientKey).
 const BUCKETS: usize = 1_024;
 
@@ -40,15 +45,17 @@ impl Default for AddressCounts {
 impl AddressPermit {
     /// Counts a new connection, or returns `None` if its address has used up its share.
     ///
-    /// The share does not apply to an address with a configured limit. Nor does it apply to the first connection of an
-    /// address on this shard, which may only have the bucket of a large one.
+    /// The share does not apply to an address with a configured limit. Until only the reserve is left, neither does it
+    /// apply to the first connection of an address on this shard, which may only have the bucket of a large one.
     pub(super) fn acquire(context: &Context, peer: SocketAddr) -> Option<Self> {
         let counts = context.connections.address_counts.get_or_init(|| context.node_wide.get());
         let (_, bucket) = context.client_keys.key_for(peer, "").client_buckets();
         let free = capacity(context).saturating_sub(counts.total.load(Ordering::Relaxed));
-        if Share::ADDRESS.room(counts.by_bucket[bucket].load(Ordering::Relaxed), free) == 0
+        let held = counts.by_bucket[bucket].load(Ordering::Relaxed);
+        let reserve = RESERVED_CONNECTIONS.min(held.saturating_add(free) / RESERVE_DIVISOR);
+        let is_reserved = reserve > 0 && free <= reserve;
+        if (is_reserved || (Share::ADDRESS.room(held, free) == 0 && context.connections.has_any_from(peer)))
             && context.config.max_connections_for(peer.ip()) == UNLIMITED
-            && context.connections.has_any_from(peer)
         {
             return None;
         }

@@ -276,7 +276,7 @@ fn paused_node_does_not_apply_stale_retention_setting() {
 
 #[test]
 fn peers_connect_when_clients_exhaust_max_connections() {
-    let [first, second, mut third] = start_cluster(&["max.connections=20"]);
+    let [first, second, mut third] = start_cluster(&["max.connections=20", "max.connections.per.ip=1000"]);
     let _idle: Vec<_> = [&first, &second]
         .iter()
         .flat_map(|node| (0..40).map(|_| TcpStream::connect(node.bootstrap()).unwrap()))
