@@ -191,8 +191,8 @@ settings! {
         /// group's dead-letter topic, if it has one. Other consumers are not affected.
         "message.ttl.ms" => message_ttl_ms: i64 = Some("-1"), scope: Scope::Topic, check: Check::AtLeast(-1);
         /// Whether records are deleted as soon as all share groups of the topic have finished them, in addition
-        /// to the other retention limits. It also waits for consumer groups that have committed an offset. Requires
-        /// delete in cleanup.policy.
+        /// to the other retention limits. It also waits for the topic's consumer groups. Requires delete in
+        /// cleanup.policy.
         "retention.consumed" => retention_consumed: bool = Some("false"), scope: Scope::Topic;
         /// Whether share groups may write their dead letters to this topic.
         "errors.deadletterqueue.group.enable" => accepts_dead_letters: bool = Some("false"), scope: Scope::Topic;

@@ -64,4 +64,5 @@ pub use group::policy::GroupPolicy;
 pub use group::progress::{CommittedOffset, Consumer, Membership};
 pub use group::records::{OffsetKey, Record};
 pub use group::snapshot::{SnapshotMark, SnapshotPart};
+pub use group::subscribers::TopicSelection;
 pub use group::sweep::TopicSource;

@@ -11,6 +11,7 @@ mod kafka_parity;
 mod lifecycle;
 mod metrics;
 mod moves;
+mod new_readers;
 mod retention;
 mod sessions;
 mod state_log;

@@ -23,6 +23,7 @@ pub(super) mod policy;
 pub(super) mod progress;
 pub mod records;
 pub(super) mod snapshot;
+pub(super) mod subscribers;
 pub(super) mod sweep;
 pub(super) mod txn_offsets;
 pub(super) mod write_throttle;

@@ -254,6 +254,17 @@ impl GroupOffsets {
         entry.is_some_and(|entry| entry.pending > 0)
     }
 
+    /// Returns whether any partition of a topic has a durable or pending offset.
+    pub(super) fn has_topic(&self, topic: &str) -> bool {
+        self.topics.contains_key(topic)
+    }
+
+    /// Returns the durable offsets in a topic.
+    pub(super) fn in_topic(&self, topic: &str) -> impl Iterator<Item = &OffsetCommitValue> {
+        let entries = self.topics.get(topic).into_iter().flat_map(|topic| topic.partitions.values());
+        entries.filter_map(|entry| entry.committed.as_deref())
+    }
+
     /// Returns the number of partitions with a durable or pending offset.
     pub(super) fn count(&self) -> usize {
         self.count

@@ -2,6 +2,7 @@
 
 use std::ops::Bound;
 
+use broker_config::group::POP_METADATA_PREFIX;
 use bytes::Bytes;
 use wire::kafka::Str;
 use wire::kafka::consumer_offsets::OffsetCommitValue;
@@ -92,14 +93,21 @@ impl<T> GroupCoordinator<T> {
         Some(Membership { is_rocketmq, ..membership })
     }
 
-    /// Returns the durable offset of each group that has one in a partition.
+    /// Returns each group that has offsets in a topic, with its durable offset in one partition if it has one.
     pub fn offsets_in<'a>(
         &'a self,
         topic: &'a Str,
         index: i32,
-    ) -> impl Iterator<Item = (&'a Str, &'a OffsetCommitValue)> {
+    ) -> impl Iterator<Item = (&'a Str, Option<&'a OffsetCommitValue>)> {
         let groups = self.offsets.groups_of(topic);
-        groups.filter_map(move |group| Some((group, self.visible_offsets(group)?.get(topic, index)?)))
+        groups.filter_map(move |group| Some((group, self.visible_offsets(group)?.get(topic, index))))
+    }
+
+    /// Returns whether a POP queue has registered with a group on any partition of a topic.
+    pub fn pops_from(&self, id: &str, topic: &str) -> bool {
+        self.visible_offsets(id).is_some_and(|offsets| {
+            offsets.in_topic(topic).any(|value| value.metadata.starts_with(POP_METADATA_PREFIX))
+        })
     }
 
     /// Returns up to `count` durable offsets of a group whose partitions follow `last`.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::ClientKey;
 use tracing::{error, warn};
-use wire::kafka::ErrorCode;
+use wire::kafka::{ErrorCode, Uuid};
 
 use super::limits::{ENTRIES_PER_STEP, LOAD_WAIT_TIMEOUT, PART_BYTES_MAX};
 use super::records;
@@ -38,11 +38,15 @@ impl ShareRuntime {
         self.respond(key, request).await.unwrap_or_else(|code| StateResponse::Unavailable(code.into()))
     }
 
-    /// Returns whether a partition has queues. A deposed coordinator fails instead of denying it.
-    pub async fn has_queues(&self, key: PartitionId) -> Result<bool, ErrorCode> {
+    /// Returns whether any of this coordinator's partitions of a topic has queues.
+    pub fn has_queues(&self, topic: Uuid) -> Result<bool, ErrorCode> {
         self.log.check_serving()?;
-        self.log.confirm_leadership().await?;
-        Ok(self.state.borrow().has_queues(key))
+        Ok(self.state.borrow().has_queues(topic))
+    }
+
+    /// Fails if this coordinator has been deposed, and so may lack recent changes.
+    pub async fn confirm_leadership(&self) -> Result<(), ErrorCode> {
+        self.log.confirm_leadership().await
     }
 
     /// Returns the partitions that have queues.

@@ -15,6 +15,7 @@ use broker_shard::PartitionId;
 use broker_shard::share_state::{ChainId, ChainPart, StateResponse};
 use bytes::Bytes;
 use reactor::injected_bugs::{InjectedBug, is_injected};
+use wire::kafka::Uuid;
 
 use super::limits::{ENTRY_BYTES, PART_BYTES_MAX, RECORD_BYTES};
 
@@ -78,8 +79,9 @@ impl ShareState {
         self.entries.contains_key(&key)
     }
 
-    pub(super) fn has_queues(&self, key: PartitionId) -> bool {
-        self.entries.get(&key).is_some_and(|entry| entry.has_queues)
+    pub(super) fn has_queues(&self, topic: Uuid) -> bool {
+        let partitions = PartitionId { topic, index: 0 }..=PartitionId { topic, index: i32::MAX };
+        self.entries.range(partitions).any(|(_, entry)| entry.has_queues)
     }
 
     /// Decides whether `owner`, whose token is new, takes over an entry.

@@ -6,6 +6,8 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+use broker_metadata::version::RETENTION_QUERIES;
+use broker_metadata::view::POP_QUEUE_PREFIX;
 use broker_metrics::attention::SubjectKind;
 use broker_metrics::discards::{Reason, Resource};
 use broker_metrics::protocols::ClientProtocol;
@@ -198,14 +200,15 @@ impl Owner {
 
     /// Returns whether every group of the topic has its queue on this partition. Their coordinators create the
     /// queues of an added partition independently, so its groups are compared with the groups of partition 0 before
-    /// any of its records are deleted.
-    async fn has_all_groups(&self, context: &Rc<Context>) -> bool {
+    /// any of its records are deleted. A POP group may never get that queue, so [`consumer_offsets`] finds it instead.
+    pub(super) async fn has_all_groups(&self, context: &Rc<Context>) -> bool {
         let first = PartitionId { index: 0, ..self.partition.id };
         if self.partition.id == first || self.partition.log_start_offset() > 0 {
             return true;
         }
         let response = rpc::call_leader(context, first, QueueRequest::Groups(first.into())).await;
         let Some(QueueResponse::Groups(Some(groups))) = response else { return false };
-        groups.iter().all(|group| self.queue(group).is_some())
+        let skips_pop = context.shard.with_image(|image| RETENTION_QUERIES.is_open(image));
+        groups.iter().all(|group| self.queue(group).is_some() || (skips_pop && group.starts_with(POP_QUEUE_PREFIX)))
     }
 }

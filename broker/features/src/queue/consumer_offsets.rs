@@ -1,21 +1,26 @@
 //! Finds the consumer groups that have yet to read the records which an owner is about to delete.
 //!
+//! A group reads a topic if it has offsets in any of its partitions, or members that subscribe to it. In a partition
+//! in which it has no offset, it needs every record.
+//!
 //! Any group coordinator can have such a group. A shard therefore collects the queries of its owners, and sends them
 //! to all coordinators in one round. A round starts after its queries, so it sees every offset committed before them.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
 use broker_config::group::{POP_METADATA_PREFIX, REDRIVE_GROUP_SUFFIX};
+use broker_coordinator::TopicSelection;
+use broker_coordinator::runtime::GroupRuntime;
 use broker_metadata::version::RETENTION_QUERIES;
 use broker_server::context::Context;
 use broker_server::operations::{self, Caller, Reply};
 use broker_shard::PartitionId;
 use futures_channel::oneshot;
 use serde_derive::{Deserialize, Serialize};
-use wire::kafka::Str;
+use wire::kafka::{ErrorCode, Str};
 
 use super::owner::spawn;
 use crate::Features;
@@ -26,6 +31,8 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of groups that a shard names for one partition. The slowest ones come first.
 const GROUPS_MAX: usize = 4;
+/// The number of groups whose subscriptions are examined without yielding.
+const GROUPS_PER_STEP: usize = 64;
 /// The number of characters of a group's name that a response contains.
 const NAME_CHARACTERS_MAX: usize = 255;
 
@@ -40,19 +47,21 @@ pub(super) struct Queries {
     is_running: Cell<bool>,
 }
 
-/// The committed offset of a consumer group.
+/// The first offset that a consumer group needs.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Position {
     pub(super) group: String,
     pub(super) offset: i64,
 }
 
-/// Selects the groups whose committed offset in a partition is below `end`.
+/// Selects the groups that have no queue on a partition, and need records below `end`.
 #[derive(Serialize, Deserialize)]
 struct Query {
     topic: String,
     index: i32,
     end: i64,
+    /// Whether only those groups count that have a POP queue on another partition of the topic.
+    is_pop_only: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -70,8 +79,8 @@ pub(super) fn register(context: &Context) {
     context.operations.serve_peers(serve);
 }
 
-/// Returns the slowest consumer groups whose committed offset in a partition is below `end`, or `None` if a coordinator
-/// is unavailable.
+/// Returns the slowest consumer groups that need records of a partition below `end`, or `None` if a coordinator is
+/// unavailable.
 pub(super) async fn below(
     features: &Rc<Features>,
     partition: PartitionId,
@@ -84,11 +93,26 @@ pub(super) async fn below(
     let topic = image.topic_by_id(&partition.topic)?.name.to_string();
     drop(image);
     let (sender, receiver) = oneshot::channel();
-    queries.waiting.borrow_mut().push((Query { topic, index: partition.index, end }, sender));
+    let query = Query { topic, index: partition.index, end, is_pop_only: false };
+    queries.waiting.borrow_mut().push((query, sender));
     if !queries.is_running.replace(true) {
         spawn("queue-groups", run_rounds(Rc::clone(features)));
     }
     receiver.await.ok()
+}
+
+/// Returns the slowest POP groups that have a queue only on other partitions of the topic, or `None` if a coordinator is
+/// unavailable. This does not wait for a round, because retention visits one partition at a time.
+pub(super) async fn pop_groups(context: &Rc<Context>, partition: PartitionId) -> Option<Vec<Position>> {
+    let image = context.shard.image();
+    let topic = image.topic_by_id(&partition.topic)?;
+    if topic.partitions.len() == 1 || image.offsets_topic().is_none() || !RETENTION_QUERIES.is_open(&image) {
+        return Some(Vec::new());
+    }
+    let query =
+        Query { topic: topic.name.to_string(), index: partition.index, end: i64::MAX, is_pop_only: true };
+    drop(image);
+    ask_coordinators(context, FindGroups(vec![query])).await?.pop()
 }
 
 async fn run_rounds(features: Rc<Features>) {
@@ -128,17 +152,24 @@ async fn serve(Caller { context, .. }: Caller, FindGroups(queries): FindGroups) 
     let count = context.shard.image().offsets_topic().map_or(0, |topic| topic.partitions.len() as i32);
     let (mut response, mut slowest) = (FoundGroups::default(), vec![Vec::<(i64, Str)>::new(); queries.len()]);
     let topics: Vec<Str> = queries.iter().map(|query| query.topic.clone().into()).collect();
+    let wanted = queries.iter().zip(&topics).filter(|(query, _)| !query.is_pop_only);
+    let selection = TopicSelection::new(wanted.map(|(_, topic)| topic.clone()));
     for index in 0..count {
         let Some(runtime) = context.groups.get(index) else { continue };
+        // In this order, a group that makes its first commit meanwhile is not missed.
+        let Ok(subscribers) = uncommitted_subscribers(&runtime, &selection).await else { continue };
         let searched = runtime.with_coordinator(|groups, _| {
             for ((query, topic), slowest) in queries.iter().zip(&topics).zip(&mut slowest) {
-                // A POP group has a queue, and the position of a redrive stays for good.
-                let readers = groups.offsets_in(topic, query.index).filter(|(group, value)| {
-                    value.offset < query.end
-                        && !value.metadata.starts_with(POP_METADATA_PREFIX)
+                let readers = groups.offsets_in(topic, query.index).filter_map(|(group, value)| {
+                    let has_queue = value.is_some_and(|value| value.metadata.starts_with(POP_METADATA_PREFIX));
+                    // The position of a redrive stays for good.
+                    let is_wanted = !has_queue
                         && !group.ends_with(REDRIVE_GROUP_SUFFIX)
+                        && (!query.is_pop_only || groups.pops_from(group, topic));
+                    is_wanted.then(|| (value.map_or(0, |value| value.offset), group.clone()))
                 });
-                slowest.extend(readers.map(|(group, value)| (value.offset, group.clone())));
+                slowest.extend(readers.filter(|(offset, _)| *offset < query.end));
+                slowest.extend(subscribers.get(topic).into_iter().flatten().map(|group| (0, group.clone())));
                 slowest.sort_unstable();
                 slowest.truncate(GROUPS_MAX);
             }
@@ -152,4 +183,30 @@ async fn serve(Caller { context, .. }: Caller, FindGroups(queries): FindGroups) 
         }));
     }
     Ok(response)
+}
+
+/// Returns, for each selected topic, up to [`GROUPS_MAX`] groups that subscribe to it and have no offsets in it.
+async fn uncommitted_subscribers(
+    runtime: &Rc<GroupRuntime>,
+    selection: &TopicSelection,
+) -> Result<BTreeMap<Str, Vec<Str>>, ErrorCode> {
+    let (mut found, mut last) = (BTreeMap::<Str, Vec<Str>>::new(), None);
+    while !selection.is_empty() {
+        last = runtime.with_coordinator(|groups, _| {
+            let mut ids = groups.group_ids_after(last.as_ref(), GROUPS_PER_STEP);
+            for id in &ids {
+                for topic in groups.uncommitted_topics(id, selection) {
+                    let subscribers = found.entry(topic.clone()).or_default();
+                    subscribers.push(id.clone());
+                    subscribers.truncate(GROUPS_MAX);
+                }
+            }
+            ids.pop()
+        })?;
+        if last.is_none() {
+            break;
+        }
+        reactor::yield_if_needed().await;
+    }
+    Ok(found)
 }

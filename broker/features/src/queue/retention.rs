@@ -1,14 +1,18 @@
 //! Keeps the built-in default of `retention.ms` from deleting records that a queue has not finished.
 //!
 //! Only a leader applies retention. Before it deletes expired records, it asks the partition's owner, or else the
-//! share coordinator whether there should be one. While neither can tell, no record expires.
+//! share coordinators whether the topic has queues. One on any partition counts, because its group may not have reached
+//! the others yet. While they cannot tell, no record expires.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
 use broker_config::topic_config::{self, ConfigSource};
 use broker_metadata::messaging::queue::QueueType;
 use broker_metadata::version::RETENTION_QUERIES;
+use broker_metrics::attention::SubjectKind;
+use broker_metrics::protocols::ClientProtocol;
 use broker_server::context::Context;
 use broker_server::operations::{self, Caller, Reply};
 use broker_server::rpc::HasLeader as _;
@@ -19,24 +23,32 @@ use storage::Retention;
 use storage::types::{Offset, Timestamp};
 use wire::kafka::Uuid;
 
-use super::backlogs::{self, Cause};
+use super::backlogs::{self, Cause, Subscriber};
 use super::consumer_offsets;
 use super::owner::Owner;
 use super::state_log::find_coordinator;
 use crate::Features;
 
-/// How long retention waits for a share coordinator.
+/// How long retention waits for the share coordinators.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 broker_operations::operations! {
-    "queues/exist": HasQueues => Option<bool>;
+    "queues/exist": HasQueues => FoundQueues;
 }
 
-/// Asks a share coordinator whether a partition has queues. The response is `None` if it cannot tell.
+/// Asks the share coordinators of a shard whether any partition of a topic has queues.
 #[derive(Serialize, Deserialize)]
 struct HasQueues {
     topic: [u8; 16],
-    index: i32,
+    /// The partitions of `__share_group_state` that store the topic's queues. The first is that of the caller's partition.
+    coordinators: Vec<i32>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct FoundQueues {
+    /// The coordinators that the shard has searched.
+    coordinators: Vec<i32>,
+    has_queues: bool,
 }
 
 /// Registers the queries that the leaders of partitions send to this shard's coordinators.
@@ -85,8 +97,18 @@ pub(crate) async fn expiry_limit(
             None => return Offset::ZERO,
         }
     }
-    let owner = Owner::start(features, id).ok();
-    let Some(needs) = owner.and_then(|owner| owner.needs(context)) else { return Offset::ZERO };
+    let Ok(owner) = Owner::start(features, id) else { return Offset::ZERO };
+    if !owner.is_loaded() || !owner.has_all_groups(context).await {
+        return Offset::ZERO;
+    }
+    let Some(pop_groups) = consumer_offsets::pop_groups(context, id).await else { return Offset::ZERO };
+    let Some(mut needs) = owner.needs(context) else { return Offset::ZERO };
+    needs.subscribers.extend(pop_groups.into_iter().map(|position| Subscriber {
+        kind: SubjectKind::Group,
+        protocol: ClientProtocol::RocketMq,
+        group: position.group.into(),
+        offset: position.offset,
+    }));
     let declared = needs.declared.unwrap_or(i64::MAX);
     let needed = backlogs::first_needed(&needs.subscribers);
     let kept = needed..expired_end.0.min(declared);
@@ -104,23 +126,47 @@ fn has_default_retention(context: &Context, partition: &Partition) -> bool {
     })
 }
 
-/// Returns whether a partition may have queues, or `None` if its share coordinator is unavailable. Unlike loading them,
-/// this stores nothing.
+/// Returns whether a partition's topic may have queues, or `None` if one of its share coordinators is unavailable. Unlike
+/// loading them, this stores nothing.
 async fn has_queues(context: &Rc<Context>, partition: PartitionId) -> Option<bool> {
-    let Some(coordinator) = find_coordinator(context, partition) else { return Some(false) };
-    if !context.shard.with_image(|image| RETENTION_QUERIES.is_open(image)) {
+    let Some(own) = find_coordinator(context, partition) else { return Some(false) };
+    let image = context.shard.image();
+    if !RETENTION_QUERIES.is_open(&image) {
         return Some(true);
     }
-    let leader = coordinator.leader(context)?.address;
-    let request = HasQueues { topic: partition.topic.0, index: partition.index };
-    reactor::timeout(QUERY_TIMEOUT, operations::call(context, leader, &request)).await.ok()?.ok()?
+    // Consecutive partitions have different coordinators.
+    let count =
+        image.topic_by_id(&partition.topic)?.partitions.len().min(image.share_state_topic()?.partitions.len());
+    drop(image);
+    let all = (0..count as i32).filter_map(|index| find_coordinator(context, PartitionId { index, ..partition }));
+    let coordinators: Vec<_> = std::iter::once(own).chain(all.filter(|other| *other != own)).collect();
+    let leaders: BTreeSet<_> =
+        coordinators.iter().filter_map(|coordinator| Some(coordinator.leader(context)?.address)).collect();
+    let coordinators = coordinators.iter().map(|coordinator| coordinator.index).collect();
+    let request = HasQueues { topic: partition.topic.0, coordinators };
+    let mut searched = BTreeSet::new();
+    for (_, reply) in operations::gather(context, Vec::from_iter(leaders), &request, QUERY_TIMEOUT).await {
+        let found = reply.unwrap_or_default();
+        if found.has_queues {
+            return Some(true);
+        }
+        searched.extend(found.coordinators);
+    }
+    (searched.len() == request.coordinators.len()).then_some(false)
 }
 
-async fn serve(Caller { context, .. }: Caller, request: HasQueues) -> Reply<Option<bool>> {
-    let partition = PartitionId { topic: Uuid(request.topic), index: request.index };
-    let coordinator = find_coordinator(&context, partition);
-    let Some(runtime) = coordinator.and_then(|id| context.share_coordinators.leaders.get(id.index)) else {
-        return Ok(None);
-    };
-    Ok(runtime.has_queues(partition).await.ok())
+async fn serve(Caller { context, .. }: Caller, request: HasQueues) -> Reply<FoundQueues> {
+    let mut found = FoundQueues::default();
+    for (position, &index) in request.coordinators.iter().enumerate() {
+        let Some(runtime) = context.share_coordinators.leaders.get(index) else { continue };
+        // A confirmation costs a round trip to the followers, so only the caller's own coordinator makes one.
+        if position == 0 && runtime.confirm_leadership().await.is_err() {
+            continue;
+        }
+        if let Ok(has_queues) = runtime.has_queues(Uuid(request.topic)) {
+            found.coordinators.push(index);
+            found.has_queues |= has_queues;
+        }
+    }
+    Ok(found)
 }

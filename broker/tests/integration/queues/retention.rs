@@ -15,8 +15,8 @@ use wire::kafka::offset_commit::{
 use super::lifecycle::log_start_offset;
 use super::{attempt, start_cluster};
 
-const CHECK_OFTEN: &str = "log.retention.check.interval.ms=100";
-const EIGHT_DAYS_MS: i64 = 8 * 86_400_000;
+pub(super) const CHECK_OFTEN: &str = "log.retention.check.interval.ms=100";
+pub(super) const EIGHT_DAYS_MS: i64 = 8 * 86_400_000;
 
 /// Creates a topic with one partition, and returns a group on it that has no queue yet.
 fn topic(broker: &Broker, name: &str, configs: &[(&str, &str)]) -> ShareGroup {
@@ -33,7 +33,7 @@ fn produce_expired(group: &ShareGroup, count: usize, value: &[u8]) {
 }
 
 /// Waits until retention has deleted the records of a new topic without queues.
-fn await_retention(broker: &Broker) {
+pub(super) fn await_retention(broker: &Broker) {
     let plain = topic(broker, &unique_name("plain"), &[]);
     produce_expired(&plain, 1, b"event");
     eventually("a plain topic loses its records", || log_start_offset(&plain) == 1);
@@ -52,8 +52,8 @@ fn finish(group: &ShareGroup, last: i64) {
     consumer.close();
 }
 
-/// Commits an offset of the consumer group `audit`.
-fn commit(group: &ShareGroup, committed_offset: i64) {
+/// Commits an offset of the consumer group `audit` in partition 0.
+pub(super) fn commit(group: &ShareGroup, committed_offset: i64) {
     let partitions = vec![OffsetCommitRequestPartition { committed_offset, ..Default::default() }];
     let topics = vec![OffsetCommitRequestTopic {
         name: group.topic.as_str().into(),

@@ -1,12 +1,16 @@
 //! The members and departures of a classic group, for the monitor of consumer lag.
 
 use bytes::Bytes;
+use wire::kafka::Str;
 
 use super::member::Member;
 use super::state::{ClassicGroup, GroupState};
+use super::subscription::parse_topics;
 use crate::group::departures::{ClientName, DepartureReason};
 use crate::group::effects::Effects;
 use crate::group::progress::{Consumer, Membership};
+use crate::group::subscribers::TopicSelection;
+use crate::limits::SUBSCRIPTIONS_BYTES_MAX;
 
 impl<T> ClassicGroup<T> {
     pub(crate) fn membership(&self) -> Membership {
@@ -26,6 +30,23 @@ impl<T> ClassicGroup<T> {
             departures: self.departures.to_vec(),
             awaited: awaited.map(|index| (index, self.generation)),
         }
+    }
+
+    /// Returns the selected topics to which the members subscribe, including those that wait for a rebalance. Of a group
+    /// whose subscriptions are too large to parse, only the first members count.
+    pub(crate) fn topics_among<'a>(&self, selection: &'a TopicSelection) -> Vec<&'a Str> {
+        if self.members.is_empty() || !self.uses_consumer_protocol() {
+            return Vec::new();
+        }
+        if let Some(topics) = self.subscribed.as_ref().filter(|_| self.state != GroupState::PreparingRebalance) {
+            return selection.within(topics);
+        }
+        let protocols = self.members.values().filter_map(|member| member.params.protocols.first());
+        let subscriptions = protocols.scan(SUBSCRIPTIONS_BYTES_MAX, |remaining, protocol| {
+            *remaining = remaining.checked_sub(protocol.metadata.len())?;
+            Some(&protocol.metadata[..])
+        });
+        parse_topics(subscriptions).map(|topics| selection.within(&topics)).unwrap_or_default()
     }
 
     /// Remembers that a member of another protocol has left, while others remain.

@@ -121,7 +121,7 @@ pub(crate) struct ClassicGroup<T> {
     pub(super) awaiting_join: usize,
     protocol_counts: BTreeMap<Str, usize>,
     /// The subscribed topics. `None` if they cannot be determined from the members' metadata.
-    subscribed: Option<TopicSet>,
+    pub(super) subscribed: Option<TopicSet>,
     pub(super) charges: MemberCharges,
     pub(super) departures: Departures,
     pub(super) initial_delay: Option<InitialDelay>,

@@ -14,6 +14,7 @@ use super::streams;
 use crate::group::departures::{ClientName, DepartureReason};
 use crate::group::group_coordinator::GroupCoordinator;
 use crate::group::progress::{Consumer, Membership};
+use crate::group::subscribers::TopicSelection;
 
 impl<T> GroupCoordinator<T> {
     pub(crate) fn consumer_group_membership(&self, id: &str) -> Option<Membership> {
@@ -37,6 +38,11 @@ impl<T> ConsumerGroup<T> {
     /// Returns whether any member subscribes to `topic`.
     pub(crate) fn is_reading(&self, topic: &str) -> bool {
         self.state.is_subscribed_to(topic)
+    }
+
+    /// Returns the selected topics to which any member subscribes. A topic can appear several times.
+    pub(crate) fn topics_among<'a>(&self, selection: &'a TopicSelection) -> Vec<&'a Str> {
+        if self.state.members.is_empty() { Vec::new() } else { self.state.topics_among(selection) }
     }
 }
 

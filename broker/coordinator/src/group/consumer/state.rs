@@ -4,7 +4,6 @@
 //! irrelevant, and even a corrupt log cannot break an invariant.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{DefaultHasher, Hasher as _};
 use std::sync::Arc;
 
 use rpds::RedBlackTreeMap;
@@ -19,6 +18,7 @@ use super::policy::ConsumerPolicy;
 use super::regex_resolution::ResolvedRegex;
 use super::streams;
 use crate::group::assignor::Assignor;
+use crate::group::subscribers::{TopicSelection, hash_name};
 
 /// The epoch of a new group and of its empty target assignment. Members that join before the first assignment
 /// need an epoch above 0.
@@ -164,6 +164,16 @@ impl State {
             || self.resolved_regexes.values().any(|resolved| resolved.topics.contains(topic))
     }
 
+    /// Returns the selected topics to which any member subscribes. A topic can appear several times.
+    pub(super) fn topics_among<'a>(&self, selection: &'a TopicSelection) -> Vec<&'a Str> {
+        let by_name = self.counts.topic_names.keys().filter_map(|hash| selection.by_hash(*hash));
+        let by_regex = self.resolved_regexes.values().flat_map(|resolved| selection.within(&resolved.topics));
+        let in_topology = self.topology.iter().flat_map(|topology| streams::topic_names(topology));
+        let inputs =
+            in_topology.filter_map(|name| selection.by_name(name)).filter(|name| self.is_subscribed_to(name));
+        by_name.chain(by_regex).chain(inputs).collect()
+    }
+
     /// Returns whether the member with this info subscribes to `topic`, by name or by regex.
     pub(super) fn subscribes(&self, info: &MemberInfo, topic: &str) -> bool {
         let resolved = info.regex.as_ref().and_then(|regex| self.resolved_regexes.get(regex));
@@ -246,10 +256,4 @@ fn add<K: Ord + Clone>(counts: &mut BTreeMap<K, i32>, keys: impl IntoIterator<It
 /// Returns the key of the block that holds a partition's owner count, and the index within that block.
 fn block_slot((topic, index): TopicIdPartition) -> (TopicIdPartition, usize) {
     ((topic, index.div_euclid(BLOCK_LEN)), index.rem_euclid(BLOCK_LEN) as usize)
-}
-
-fn hash_name(name: &str) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    hasher.write(name.as_bytes());
-    hasher.finish()
 }

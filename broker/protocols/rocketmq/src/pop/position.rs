@@ -2,7 +2,7 @@
 //!
 //! A queue is *registered* by an ID in the metadata of its group's committed offset. It starts at that offset, and
 //! publishes its oldest unacknowledged offset there. Any other commit removes the ID, and so does the deletion of the
-//! offset. The queue is then deleted, and the next pop creates another one at the committed offset.
+//! offset. The queue is then replaced by one at the committed offset, unless the group has none or has other consumers.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -189,18 +189,14 @@ impl Positions {
         }
     }
 
-    /// Deletes a queue that is no longer registered. With `retention.consumed`, only a queue protects its group's backlog,
-    /// so a group that was reset gets another one at once.
+    /// Deletes a queue that is no longer registered. Retention waits only for groups with queues, so a group that was reset
+    /// gets another one at once.
     async fn retire(&self, stale: &PopQueue) {
-        let partition = stale.partition();
-        if partition.config().retention_consumed {
-            let replace =
-                self.create(stale.group(), partition.id.into(), None, Some(stale), ClientKey::UNKNOWN);
-            if !matches!(replace.await, Err(Failure { code, .. }) if code != response_code::SYSTEM_ERROR) {
-                return;
-            }
+        let queue = stale.partition().id.into();
+        let replaced = self.create(stale.group(), queue, None, Some(stale), ClientKey::UNKNOWN).await;
+        if matches!(replaced, Err(Failure { code, .. }) if code != response_code::SYSTEM_ERROR) {
+            stale.delete(&self.features, None);
         }
-        stale.delete(&self.features, None);
     }
 
     /// Commits the `offset` of each of a group's queues, if any, and returns the queues that are no longer registered.
