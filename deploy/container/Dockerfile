@@ -31,7 +31,12 @@ FROM debian:bookworm-slim AS base
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends ca-certificates \
     && rm -rf /var/lib/apt/lists/* \
-    && useradd --uid 9092 --home-dir /var/lib/corelane --create-home corelane
+    && useradd --uid 9092 --home-dir /var/lib/corelane --create-home corelane \
+    && install -d -m 1777 /var/lib/corelane-state
+# The broker notes here that it has data, and then does not start while the data volume is empty. The directory is a
+# volume so that it is writable with a read-only root file system.
+ENV STATE_DIRECTORY=/var/lib/corelane-state
+VOLUME /var/lib/corelane-state
 COPY --from=binary /corelane /usr/local/bin/corelane
 # With ioUring.enabled, the Helm chart copies this profile to the Kubernetes node.
 COPY deploy/container/seccomp.json /usr/share/corelane/seccomp.json

@@ -137,6 +137,7 @@ spec:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
             - {name: CORELANE_NODE_ID, valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}}
+            - {name: STATE_DIRECTORY, value: /var/lib/corelane-state}
             {{- if ne $access "secured" }}
             - {name: CORELANE_UNRESTRICTED_ACCESS, value: all}
             {{- end }}
@@ -172,6 +173,7 @@ spec:
             {{- end }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/corelane/data}
+            - {name: state, mountPath: /var/lib/corelane-state}
             - {name: tmp, mountPath: /tmp}
             {{- range $key, $secret := $secrets }}
             - {name: {{ $key }}, mountPath: /etc/corelane-{{ $key }}, readOnly: true}
@@ -206,6 +208,8 @@ spec:
                     done
           {{- end }}
       volumes:
+        # This outlasts a reboot, after which the disk of a local volume may be missing, but not the pod.
+        - {name: state, emptyDir: {}}
         - {name: tmp, emptyDir: {}}
         {{- range $key, $secret := $secrets }}
         - name: {{ $key }}

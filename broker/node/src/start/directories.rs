@@ -14,12 +14,13 @@ use reactor::{Builder, SlowPath};
 use storage::{DiskStatus, StorageError};
 
 use super::error::StartError;
-use super::known_data::Marker;
+use super::known_data::{Marker, check_mounted};
 use crate::machine::shard_count;
 
 /// Checks all of the node's directories as [`prepare`] does, that they have this build's format, and that
 /// `log.dirs` lists its disks. Returns warnings.
 pub(super) fn prepare_all(config: &mut BrokerConfig) -> Result<Vec<String>, StartError> {
+    check_mounted(config)?;
     let mut warnings = Vec::new();
     if let Some(marker) = Marker::find(config) {
         warnings.extend(marker.check_not_emptied(config)?);

@@ -108,10 +108,21 @@ pub enum StartError {
          mounted. For a new broker, start once with storage.new=true"
     )]
     NoData(PathBuf),
+    /// The data directory lies under the mount point of a missing file system.
+    #[error(
+        "{dir} is on {mount_point}, which /etc/fstab lists but which is not mounted; mount it, or remove its entry. To \
+         use the directory without that disk, set storage.new=true"
+    )]
+    NotMounted {
+        /// The first data directory.
+        dir: PathBuf,
+        /// The mount point in `/etc/fstab`.
+        mount_point: PathBuf,
+    },
     /// The data directory is empty although this service has used it.
     #[error(
         "{dir} contains no data, but this service has stored data there; check that the disk is mounted. To start \
-         empty, for example on a new disk, remove {marker}"
+         empty, for example on a new disk, remove {marker}, or replace the container or pod"
     )]
     Emptied {
         /// The first data directory.
@@ -213,6 +224,7 @@ impl StartError {
                 _ => false,
             },
             StartError::NoData(_)
+            | StartError::NotMounted { .. }
             | StartError::Emptied { .. }
             | StartError::OtherData { .. }
             | StartError::NoSpace { .. }

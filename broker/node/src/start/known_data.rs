@@ -1,8 +1,8 @@
-//! Remembers outside of a data directory that it has been used, and by which cluster.
+//! Recognizes a missing disk, whose mount point looks like the directory of a new node.
 //!
-//! The mount point of a missing disk looks like the directory of a new node. A service therefore keeps a marker file
-//! for each data directory in its state directory, which systemd names in `STATE_DIRECTORY`. A broker that is started
-//! in any other way has no markers.
+//! Every broker compares `/etc/fstab` with the mounted file systems. That misses the volumes of containers, and disks
+//! that are mounted in other ways. A service therefore also keeps a marker file with the cluster ID of each data directory
+//! in `STATE_DIRECTORY`, which systemd, the image and the Helm chart set.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -78,8 +78,63 @@ impl Marker {
     }
 }
 
+/// Rejects a first data directory that `/etc/fstab` places on a file system which is not mounted.
+pub(super) fn check_mounted(config: &BrokerConfig) -> Result<(), StartError> {
+    if config.store.volatile || config.store.allow_new_data_dir == Some(true) {
+        return Ok(());
+    }
+    let read = |path| std::fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    let (Ok(listed), Ok(mounted)) = (read("/etc/fstab"), read("/proc/self/mounts")) else { return Ok(()) };
+    let dir = config.absolute_data_dir();
+    let resolve = |parent: &Path| Some(parent.canonicalize().ok()?.join(dir.strip_prefix(parent).ok()?));
+    let missing = dir.ancestors().find_map(resolve).and_then(|real| missing_mount(&real, &listed, &mounted));
+    missing.map_or(Ok(()), |mount_point| Err(StartError::NotMounted { dir, mount_point }))
+}
+
+/// Returns the listed mount point of `dir`, unless that or one closer to `dir` is mounted. Both tables have the format
+/// of fstab(5).
+fn missing_mount(dir: &Path, listed: &str, mounted: &str) -> Option<PathBuf> {
+    let closest = |table: &str| {
+        let entries = table.lines().filter(|line| !line.trim_start().starts_with('#'));
+        let points = entries.filter_map(|line| Some(line.split_whitespace().nth(1)?.replace("\\040", " ")));
+        points.map(PathBuf::from).filter(|point| dir.starts_with(point)).max()
+    };
+    // The root of a chroot is not in the table of mounts.
+    let current = closest(mounted).unwrap_or_else(|| "/".into());
+    closest(listed).filter(|point| !current.starts_with(point))
+}
+
 /// Returns a name that needs no quoting in a shell, such as `used-var-lib-corelane-data`.
 fn file_name(data_dir: &Path) -> String {
     let path = data_dir.to_string_lossy().replace(|it: char| !it.is_ascii_alphanumeric(), "-");
     format!("used{}", &path[path.len().saturating_sub(NAME_CHARACTERS_MAX)..])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FSTAB: &str = "# /dev/sdz /srv ext4 defaults\nUUID=1 / ext4 defaults 0 1\n/dev/sda2 none swap sw\n\n\
+                         /dev/sdb\t/mnt/disk/ xfs nofail\n/dev/sdc /mnt/disk/new\\040one xfs noauto\n";
+
+    fn missing(dir: &str, mounted: &[&str]) -> Option<PathBuf> {
+        let lines: Vec<_> = mounted.iter().map(|point| format!("/dev/any {point} xfs rw 0 0")).collect();
+        missing_mount(Path::new(dir), FSTAB, &lines.join("\n"))
+    }
+
+    #[test]
+    fn directory_on_a_listed_file_system_needs_it_mounted() {
+        assert_eq!(missing("/mnt/disk", &["/"]), Some("/mnt/disk".into()));
+        assert_eq!(missing("/mnt/disk/data", &["/", "/mnt", "/mnt/disk2"]), Some("/mnt/disk".into()));
+        assert_eq!(missing("/mnt/disk/data", &["/", "/mnt/disk"]), None);
+        assert_eq!(missing("/mnt/disk/new one/data", &["/", "/mnt/disk"]), Some("/mnt/disk/new one".into()));
+        assert_eq!(missing("/mnt/disk/new one/data", &["/", "/mnt/disk/new\\040one"]), None);
+    }
+
+    #[test]
+    fn other_directories_and_sandboxes_need_no_mount() {
+        assert_eq!(missing("/mnt/disk2/data", &["/"]), None);
+        assert_eq!(missing("/srv/data", &[]), None);
+        assert_eq!(missing("/mnt/disk/data", &["/", "/mnt/disk/data"]), None);
+    }
 }
