@@ -163,6 +163,7 @@ impl RequestState {
         if let Some(creator) = creator {
             shares::charge(&round.image, creator, &mut records);
         }
+        let creator = creator.or_else(|| shares::charged_in(&records));
         round.accept(records, self.mode, self.has_namespace_quotas, creator)?;
         if let Some(quota) = quota {
             quota.record(&round.mutation_buckets, mutated);

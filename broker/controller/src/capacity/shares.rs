@@ -51,6 +51,11 @@ pub(crate) fn charge(image: &MetadataImage, creator: Creator, records: &mut Vec<
     records.extend(charges);
 }
 
+/// Returns the creator to which a command has [charged](charge) its own records.
+pub(crate) fn charged_in(records: &[Record]) -> Option<Creator> {
+    if let Some(Record::TopicCreator { user, .. }) = records.last() { Some(Creator(*user)) } else { None }
+}
+
 /// Rejects the `changes` of `creator` that led to `image` if they add partitions or queues beyond a share.
 pub(crate) fn check(
     image: &MetadataImage,

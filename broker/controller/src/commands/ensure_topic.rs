@@ -5,6 +5,7 @@ use std::sync::Arc;
 use broker_config::BrokerConfig;
 use broker_metadata::creators::Creator;
 use broker_metadata::image::{MetadataImage, Topic};
+use broker_metadata::session::Session;
 use broker_metadata::view::{Operation, TopicRef};
 use broker_metadata::{internal_topic, topic_name};
 use reactor::resource::Share;
@@ -47,6 +48,27 @@ impl Command for CreateOnFirstUse {
     fn decide(&self, context: &mut CommandContext<'_>) -> DecisionResult<CreatedTopic> {
         let decision = self.0.decide(context)?;
         check_share(context, &decision.response).map(|()| decision)
+    }
+}
+
+/// Like [`CreateTopic`], for a topic that the broker creates with its own permissions because a client needs it. The topic
+/// counts towards the share of that client.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CreateForClient(pub CreateTopic, pub Session);
+
+impl Command for CreateForClient {
+    type Response = CreatedTopic;
+
+    fn estimated_work(&self, image: &MetadataImage, mode: Mode) -> u64 {
+        self.0.estimated_work(image, mode)
+    }
+
+    fn decide(&self, context: &mut CommandContext<'_>) -> DecisionResult<CreatedTopic> {
+        let mut decision = self.0.decide(context)?;
+        if let Some(creator) = shares::creator_of(context.image, context.config, &self.1) {
+            shares::charge(context.image, creator, &mut decision.records);
+        }
+        Ok(decision)
     }
 }
 

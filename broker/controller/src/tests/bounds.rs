@@ -4,14 +4,14 @@ use std::cell::Cell;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use broker_metadata::session::Session;
+use broker_metadata::session::{Principal, Session};
 use futures_util::future::{Either, join, join_all, select};
 use reactor::resource::ClientKey;
 
 use super::*;
 use crate::command::{Command, CommandContext};
 use crate::commands::alter_client_quotas::AlterClientQuotas;
-use crate::commands::ensure_topic::CreateOnFirstUse;
+use crate::commands::ensure_topic::{CreateForClient, CreateOnFirstUse};
 use crate::limits::{PARTITIONS_PER_REQUEST_MAX, STANDALONE_PARTITIONS_MAX, VIEW_PARTITIONS_MAX};
 
 const THROTTLED: &str = "leader.replication.throttled.replicas";
@@ -238,6 +238,21 @@ fn automatic_creation_leaves_half_of_the_partition_limit() {
     let error = wait(control.client().propose(first_use, Mode::Apply)).unwrap().remove(0).unwrap_err();
     assert!(error.code == ErrorCode::PolicyViolation && error.message.contains("automatic"), "{error}");
     create(&control, topic("orders", 5, 1)).unwrap();
+    control.stop();
+}
+
+#[test]
+fn topics_that_the_broker_creates_for_a_user_count_towards_its_share() {
+    let dir = tempfile::tempdir().unwrap();
+    let control =
+        start(dir.path(), 1, &[("shard.partitions.max", "12"), ("authorizer.class.name", "StandardAuthorizer")]);
+    let fill = |user: &str| {
+        let session = Session { principal: Principal::User(user.into()), ..Session::INTERNAL };
+        let retries = |group| CreateForClient(topic(&format!("{user}{group}.RETRY"), 1, 1), session.clone());
+        let outcomes = wait(control.client().propose((0..12).map(retries).collect(), Mode::Apply)).unwrap();
+        outcomes.iter().filter(|outcome| outcome.is_ok()).count()
+    };
+    assert_eq!([fill("faulty"), fill("healthy")], [6, 3]);
     control.stop();
 }
 

@@ -8,7 +8,7 @@ use broker_config::topic_config::{DURABILITY, MESSAGE_TYPE, ROCKETMQ_GROUP};
 use broker_controller::ControlClient;
 use broker_controller::command::{Command, CommandError, Mode};
 use broker_controller::commands::create_topic::CreateTopic;
-use broker_controller::commands::ensure_topic::CreateOnFirstUse;
+use broker_controller::commands::ensure_topic::{CreateForClient, CreateOnFirstUse};
 use broker_controller::mutation_quota::{Enforcement, MutationQuota};
 use broker_metadata::access::audit;
 use broker_metadata::client_quotas::Quota;
@@ -109,8 +109,9 @@ pub(crate) async fn create_topic(
             setting("dedup.window.ms", "0"),
             setting(DURABILITY, "fsync"),
         ]);
-        let created = propose_with(&control(client, &Session::INTERNAL), topic).await;
         let session = client.session();
+        let command = CreateForClient(topic, session.clone());
+        let created = propose_with(&control(client, &Session::INTERNAL), command).await;
         if created.is_ok() && session.principal != Principal::Anonymous {
             audit::log_change(&session, &format!("created topic {stored}"));
         }
