@@ -149,6 +149,12 @@ pub const RESPONSE_HOLD_TIME: Duration = Duration::from_millis(500);
 pub const TRANSACTION_HOLD_ROUNDS: usize = 6;
 /// How many batches of one Produce request are forwarded at a time.
 pub const FORWARDS_IN_FLIGHT_MAX: usize = 64;
+/// The longest client timeout for which a request is forwarded.
+pub const FORWARD_TIMEOUT_MAX: Duration = Duration::from_secs(60);
+/// How much longer than its client's timeout a request is forwarded. KafkaJS checks its timeouts every 100 ms.
+pub const FORWARD_TIMEOUT_MARGIN: Duration = Duration::from_secs(1);
+/// The default request timeout of KafkaJS, which its requests to a transaction coordinator do not state.
+pub const KAFKAJS_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval at which a forwarded batch looks for its partition's leader.
 pub const FORWARD_RETRY_DELAY: Duration = Duration::from_millis(10);
 /// The number of entries in a fetch's per-partition lists that are created or dropped between yields.

@@ -4,10 +4,13 @@
 //! succeeds without the rejected records.
 //!
 //! A batch is forwarded only if it was *misdirected*: it was not staged, because another shard leads its partition or
-//! its transaction's coordinator has moved. Forwarding therefore stores nothing twice. The connection reads no further
-//! request meanwhile, which keeps the order of the batches, and their memory charged.
+//! its transaction's coordinator has moved. The connection reads no further request meanwhile, which keeps the order of
+//! the batches, and their memory charged. If the leader does not respond, the batch is repeated in place of the client's
+//! own retry. As with that, a batch without sequence numbers may then be stored twice.
 
+use std::pin::pin;
 use std::rc::Rc;
+use std::time::Duration;
 
 use broker_config::ids::ShardId;
 use broker_metadata::session::Session;
@@ -15,13 +18,15 @@ use broker_metadata::view::{Operation, PartitionAccess, TopicRef};
 use broker_shard::budgets::permit::RequestPermit;
 use broker_shard::error_codes::AppendError;
 use broker_shard::partition::{Partition, Role};
-use broker_shard::rejected_batches::{BatchSequence, OversizePolicy};
+use broker_shard::rejected_batches::OversizePolicy;
 use broker_shard::rpc::{ForwardRequest, ForwardResponse};
 use broker_shard::shard::ResolvedPartition;
 use broker_shard::transactions::{TxnContext, TxnProducer, TxnProtocol};
 use broker_shard::{Acks, PartitionId};
 use bytes::Bytes;
 use futures_channel::oneshot;
+use futures_util::future::{Either, select};
+use reactor::Instant;
 use reactor::resource::ClientKey;
 use storage::StageError;
 use wire::kafka::record_batch::BatchHeader;
@@ -31,7 +36,7 @@ use super::local::APPEND_TIMEOUT;
 use super::{AppendRequest, AppendSuccess, Slot, Staging, TopicSlots};
 use crate::context::Context;
 use crate::join::join_all;
-use crate::limits::{FORWARD_RETRY_DELAY, FORWARDS_IN_FLIGHT_MAX};
+use crate::limits::{FORWARD_RETRY_DELAY, FORWARD_TIMEOUT_MARGIN, FORWARD_TIMEOUT_MAX, FORWARDS_IN_FLIGHT_MAX};
 use crate::peer::Caller;
 use crate::route::{Reach, RoutingError};
 use crate::rpc::{self, HasLeader as _};
@@ -44,6 +49,18 @@ pub(super) const UNVERIFIED: ErrorCode = ErrorCode::NotEnoughReplicas;
 pub struct Forwarding {
     /// The producer's transactional ID, with which the leader verifies its transaction.
     pub transactional_id: Option<Str>,
+    /// The timeout that the request states.
+    pub timeout: Duration,
+}
+
+/// The time at which a forwarded request gets its original error after all.
+///
+/// It lies behind the client's timeout. KafkaJS then repeats the request at the same broker, which drops nothing.
+#[derive(Clone, Copy)]
+pub(crate) struct Deadline {
+    /// The deadline while this node is stopping, and for clients with a short timeout.
+    earliest: Instant,
+    latest: Instant,
 }
 
 /// The batches of a request that are misdirected, or that another shard has yet to stage.
@@ -63,6 +80,37 @@ struct Batch {
     records: Bytes,
 }
 
+impl Deadline {
+    pub(crate) fn new(context: &Context, client_timeout: Duration) -> Self {
+        Self {
+            earliest: reactor::now() + context.shard.disk_timeout(APPEND_TIMEOUT),
+            latest: reactor::now() + client_timeout.min(FORWARD_TIMEOUT_MAX) + FORWARD_TIMEOUT_MARGIN,
+        }
+    }
+
+    /// Returns the result of `attempts`, or `None` once the deadline has passed.
+    pub(crate) async fn limit<T>(
+        self,
+        context: &Context,
+        attempts: impl Future<Output = Option<T>>,
+    ) -> Option<T> {
+        let passed = async {
+            reactor::sleep_until(self.earliest).await;
+            while !self.has_passed(context) {
+                reactor::sleep(FORWARD_RETRY_DELAY).await;
+            }
+        };
+        match select(pin!(attempts), pin!(passed)).await {
+            Either::Left((result, _)) => result,
+            Either::Right(_) => None,
+        }
+    }
+
+    fn has_passed(self, context: &Context) -> bool {
+        reactor::now() >= self.earliest && (reactor::now() >= self.latest || context.stopping.has_begun())
+    }
+}
+
 impl Forwards {
     /// Keeps the batch that has just resulted in `slot`, if it may have to be forwarded.
     pub(super) fn note(
@@ -78,7 +126,7 @@ impl Forwards {
         }
     }
 
-    /// Forwards the misdirected batches, and replaces their slots with the results. Takes a few seconds at most.
+    /// Forwards the misdirected batches, and replaces their slots with the results. Ends by the [`Deadline`].
     pub(super) async fn run(
         self,
         context: &Rc<Context>,
@@ -95,14 +143,13 @@ impl Forwards {
             Slot::Remote { call, index } => misdirected[call].binary_search(&index).is_ok(),
             Slot::Done(_) | Slot::Local { .. } => true,
         });
-        let deadline = reactor::now() + context.shard.disk_timeout(APPEND_TIMEOUT);
-        for chunk in batches.chunks(FORWARDS_IN_FLIGHT_MAX).take_while(|_| reactor::now() < deadline) {
-            let timeout = deadline.since(reactor::now());
-            let calls = chunk
-                .iter()
-                .map(|batch| reactor::timeout(timeout, batch.forward(context, client_key, request)));
+        let timeout = request.forwarding.as_ref().map_or(Duration::ZERO, |forwarding| forwarding.timeout);
+        let deadline = Deadline::new(context, timeout);
+        for chunk in batches.chunks(FORWARDS_IN_FLIGHT_MAX).take_while(|_| !deadline.has_passed(context)) {
+            let calls =
+                chunk.iter().map(|batch| deadline.limit(context, batch.forward(context, client_key, request)));
             for (batch, result) in chunk.iter().zip(join_all(calls).await) {
-                if let Ok(Some(slot)) = result {
+                if let Some(slot) = result {
                     topics[batch.position.0].slots[batch.position.1].1 = slot;
                 }
             }
@@ -119,8 +166,13 @@ impl Batch {
         request: &AppendRequest,
     ) -> Option<Slot> {
         let header = BatchHeader::peek(&self.records).ok()?;
-        if request.verified.check(&header, self.id).is_err_and(|code| code != UNVERIFIED) {
-            return None;
+        if let Err(code) = request.verified.check(&header, self.id)
+            && code != UNVERIFIED
+        {
+            // Other errors may stem from a corrupt header, which only the leader would notice.
+            let is_denied = code == ErrorCode::TransactionalIdAuthorizationFailed
+                && request.forwarding.as_ref()?.transactional_id.is_some();
+            return is_denied.then(|| Slot::failed(code.into()));
         }
         let transactional_id = request.forwarding.as_ref()?.transactional_id.as_ref();
         let transaction = TxnProducer::from_header(&header).zip(transactional_id);
@@ -141,9 +193,11 @@ impl Batch {
                     transaction: transaction.clone(),
                 };
                 match rpc::call(context, leader.address, forwarded).await.map(|response| *response) {
-                    // The batch may have been stored, which only its sequence number would reveal.
-                    None if BatchSequence::from_header(&header).is_none() => return None,
+                    // The batch may have been stored, and its client would not repeat it.
+                    None if request.acks == Some(Acks::None) => return None,
                     None | Some(ForwardResponse::Misdirected) => {}
+                    // Nothing was stored, and the client would mishandle this error like a redirect.
+                    Some(ForwardResponse::Failed(code)) if code == ErrorCode::NotEnoughReplicas.code() => {}
                     Some(ForwardResponse::Failed(code)) => {
                         return Some(Slot::failed(ErrorCode::from_code(code)?.into()));
                     }
@@ -211,7 +265,7 @@ async fn append(context: &Rc<Context>, forwarded: ForwardRequest) -> ForwardResp
         reach: Reach::Node,
         version: forwarded.version,
         verified,
-        forwarding: Some(Forwarding { transactional_id: None }),
+        forwarding: Some(Forwarding { transactional_id: None, timeout: Duration::ZERO }),
         arrived: reactor::now(),
         frame_bytes: forwarded.batch.len(),
         quota_bytes: 0,

@@ -13,9 +13,10 @@ use wire::kafka::marker::TransactionResult;
 use wire::kafka::{ErrorCode, Str};
 
 use super::coordinator_partition;
+use crate::append::forward::Deadline;
 use crate::append::local::APPEND_TIMEOUT;
 use crate::context::Context;
-use crate::limits::FORWARD_RETRY_DELAY;
+use crate::limits::{FORWARD_RETRY_DELAY, KAFKAJS_REQUEST_TIMEOUT};
 use crate::rpc;
 
 /// Returns whether a request that has failed with `code` may succeed later, or at another coordinator.
@@ -30,7 +31,7 @@ pub fn is_transient(code: ErrorCode) -> bool {
 }
 
 /// Sends an authorized request of protocol version 1 to its coordinator, until the result is not
-/// [transient](is_transient). Takes a few seconds at most, and returns `None` if the original error stands.
+/// [transient](is_transient). Returns `None` if the original error stands, at the latest after the client's timeout.
 pub async fn run(
     context: &Rc<Context>,
     id: &str,
@@ -51,8 +52,8 @@ pub async fn run(
     let transaction =
         TxnContext { transactional_id: id.to_owned(), producer, protocol, client_key: client_key.to_bits() };
     let request = CoordinatorRequest { transaction, change };
-    let result = reactor::timeout(context.shard.disk_timeout(APPEND_TIMEOUT), send(context, &request)).await;
-    Some(result.ok()??.map(|()| producer))
+    let result = Deadline::new(context, KAFKAJS_REQUEST_TIMEOUT).limit(context, send(context, &request)).await;
+    Some(result?.map(|()| producer))
 }
 
 async fn send(context: &Rc<Context>, request: &CoordinatorRequest) -> Option<Result<(), ErrorCode>> {

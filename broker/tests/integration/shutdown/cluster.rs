@@ -91,23 +91,40 @@ fn commit(producer: Producer) -> EndTxnRequest {
     }
 }
 
-/// Commits a record in each partition as KafkaJS would, and expects no error. Returns `None` if the connection closes.
-fn transact(client: &mut Client, producer: Producer, partitions: i32) -> Option<()> {
+fn add_offsets(producer: Producer) -> AddOffsetsToTxnRequest {
+    AddOffsetsToTxnRequest {
+        transactional_id: TXN_ID.into(),
+        producer_id: producer.id,
+        producer_epoch: producer.epoch,
+        group_id: "billing".into(),
+    }
+}
+
+fn add_partitions(producer: Producer, partitions: i32) -> AddPartitionsToTxnRequest {
     let topic = AddPartitionsToTxnTopic { name: TOPIC.into(), partitions: (0..partitions).collect() };
-    let add = AddPartitionsToTxnRequest {
+    AddPartitionsToTxnRequest {
         v3_and_below_transactional_id: TXN_ID.into(),
         v3_and_below_producer_id: producer.id,
         v3_and_below_producer_epoch: producer.epoch,
         v3_and_below_topics: vec![topic],
         ..Default::default()
-    };
-    let added = client.connection().call(KAFKAJS_TXN, &add).ok()?.results_by_topic_v3_and_below.remove(0);
-    assert!(added.results_by_partition.iter().all(|it| it.partition_error_code == 0), "{added:?}");
+    }
+}
+
+fn transactional_batches(producer: Producer, partitions: i32) -> ProduceRequest {
     let mut batches = request(BatchBuilder::new(Codec::None).producer(producer).transactional(), b"a", -1);
     batches.transactional_id = Some(TXN_ID.into());
     let records = batches.topic_data[0].partition_data[0].records.clone();
     batches.topic_data[0].partition_data =
         (0..partitions).map(|index| PartitionProduceData { index, records: records.clone() }).collect();
+    batches
+}
+
+/// Commits a record in each partition as KafkaJS would, and expects no error. Returns `None` if the connection closes.
+fn transact(client: &mut Client, producer: Producer, partitions: i32) -> Option<()> {
+    let (add, batches) = (add_partitions(producer, partitions), transactional_batches(producer, partitions));
+    let added = client.connection().call(KAFKAJS_TXN, &add).ok()?.results_by_topic_v3_and_below.remove(0);
+    assert!(added.results_by_partition.iter().all(|it| it.partition_error_code == 0), "{added:?}");
     let stored = client.connection().call(KAFKAJS, &batches).ok()?.responses.remove(0);
     assert!(stored.partition_responses.iter().all(|it| it.error_code == 0), "{stored:?}");
     assert_eq!(client.connection().call(KAFKAJS_TXN, &commit(producer)).ok()?.error_code, 0);
@@ -175,6 +192,48 @@ fn only_the_batches_of_kafkajs_are_forwarded_to_the_leader() {
 }
 
 #[test]
+fn forwarded_batch_outlasts_an_unresponsive_leader() {
+    let cluster = Cluster::start(3, &[]);
+    let cli = cluster.cli();
+    cli.ok(&format!("topic create {TOPIC} -p 3"));
+    cli.ok("cluster wait");
+    // A node that loses its controller too may send its clients away.
+    let controller = cli.json("cluster status")["controller"].as_u64().unwrap() as usize - 1;
+    let partitions = &cli.json(&format!("topic describe {TOPIC}"))["partitions"];
+    let leader_of = |index: usize| partitions[index]["leader"].as_u64().unwrap() as usize - 1;
+    let index = (0..3).find(|index| leader_of(*index) != controller).unwrap();
+    let mut request = ProduceRequest { timeout_ms: 30_000, ..plain(b"a", -1) };
+    request.topic_data[0].partition_data[0].index = index as i32;
+    let mut client = Client::connect(cluster.nodes[controller].bootstrap());
+    assert_eq!(produce(&mut client, KAFKAJS, &request), Ok(0));
+    cluster.nodes[leader_of(index)].pause();
+    assert_eq!(produce(&mut client, KAFKAJS, &request), Ok(1));
+}
+
+#[test]
+fn batch_of_kafkajs_waits_for_a_leader_until_its_timeout_has_passed() {
+    let mut cluster = Cluster::start(3, &[]);
+    cluster.cli().ok(&format!("topic create {TOPIC} --replicas 1"));
+    let leader = cluster.cli().json(&format!("topic describe {TOPIC}"))["partitions"][0]["leader"].as_u64();
+    let mut leader = cluster.nodes.remove(leader.unwrap() as usize - 1);
+    leader.stop();
+    cluster.cli().ok("topic create proof-of-a-controller --replicas 1");
+    let bootstrap = cluster.nodes[0].bootstrap();
+    let send = |value, timeout_ms| {
+        produce(&mut Client::connect(bootstrap), KAFKAJS, &ProduceRequest { timeout_ms, ..plain(value, -1) })
+    };
+    std::thread::scope(|scope| {
+        let patient = scope.spawn(|| send(b"patient", 60_000));
+        let started = std::time::Instant::now();
+        assert_eq!(send(b"impatient", 5_500), Err(ErrorCode::NotLeaderOrFollower));
+        assert!(started.elapsed() > Duration::from_secs(6), "the client must time out first");
+        leader.restart();
+        assert_eq!(patient.join().unwrap(), Ok(0));
+    });
+    assert_eq!(values(&leader), ["patient"]);
+}
+
+#[test]
 fn stopping_leader_rejects_and_drops_no_batch_of_kafkajs() {
     let (mut cluster, leader) = start(&["cores=2"]);
     let mut leader = cluster.nodes.remove(leader);
@@ -230,13 +289,7 @@ fn only_the_transactions_of_kafkajs_are_forwarded_to_the_coordinator() {
     let (cluster, leader) = start(&["cores=2"]);
     let (producer, coordinator) = init_transactions(&cluster);
     let mut client = Client::connect(cluster.nodes[(coordinator + 1) % 3].bootstrap());
-    let add_offsets = AddOffsetsToTxnRequest {
-        transactional_id: TXN_ID.into(),
-        producer_id: producer.id,
-        producer_epoch: producer.epoch,
-        group_id: "billing".into(),
-    };
-    assert_eq!(client.call(KAFKAJS_TXN, &add_offsets).error_code, 0);
+    assert_eq!(client.call(KAFKAJS_TXN, &add_offsets(producer)).error_code, 0);
     transact(&mut client, producer, 1).unwrap();
     eventually("the record is committed", || values(&cluster.nodes[leader]) == ["a"]);
     let fenced = commit(Producer { epoch: producer.epoch + 1, ..producer });
@@ -244,6 +297,56 @@ fn only_the_transactions_of_kafkajs_are_forwarded_to_the_coordinator() {
     assert_eq!(client.call(KAFKAJS_TXN + 1, &commit(producer)).error_code, ErrorCode::NotCoordinator.code());
     client.ping();
     assert_eq!(client.call(KAFKAJS_TXN, &commit(producer)).error_code, ErrorCode::NotCoordinator.code());
+}
+
+#[test]
+fn forwarded_requests_of_a_transaction_need_the_same_permissions_as_others() {
+    const ID_DENIED: i16 = ErrorCode::TransactionalIdAuthorizationFailed.code();
+    const TOPIC_DENIED: i16 = ErrorCode::TopicAuthorizationFailed.code();
+    // The clients of the plaintext listener have only their grants.
+    let cluster = Cluster::secure(3, &["cores=2", "super.users=User:admin"]);
+    let admin = cluster.cli_as("admin");
+    let (id, topic) = (format!("write --transactional-id {TXN_ID}"), format!("write --topic {TOPIC}"));
+    let acl = |verb: &str, grant: &str| admin.ok(&format!("acl {verb} ANONYMOUS {grant}"));
+    admin.ok(&format!("topic create {TOPIC} -p 3"));
+    acl("allow", "describe,describe-configs --cluster --topic *");
+    acl("allow", &id);
+    let (producer, coordinator) = init_transactions(&cluster);
+    let node = &cluster.nodes[(coordinator + 1) % 3];
+    let mut client = Client::connect(node.bootstrap());
+    let (add, batches) = (add_partitions(producer, 3), transactional_batches(producer, 3));
+    let add_partitions = |client: &mut Client| {
+        let topics = client.call(KAFKAJS_TXN, &add).results_by_topic_v3_and_below;
+        topics[0].results_by_partition[0].partition_error_code
+    };
+    let send = |client: &mut Client| -> Vec<i16> {
+        let topics = client.call(KAFKAJS, &batches).responses;
+        topics[0].partition_responses.iter().map(|partition| partition.error_code).collect()
+    };
+    let add_offsets = |client: &mut Client| client.call(KAFKAJS_TXN, &add_offsets(producer)).error_code;
+
+    assert_eq!(add_partitions(&mut client), TOPIC_DENIED);
+    assert_eq!(send(&mut client), [TOPIC_DENIED; 3]);
+    assert_eq!(add_offsets(&mut client), ErrorCode::GroupAuthorizationFailed.code());
+    // The coordinator has seen none of these, so it has no transaction to commit.
+    assert_eq!(client.call(KAFKAJS_TXN, &commit(producer)).error_code, ErrorCode::InvalidTxnState.code());
+
+    acl("allow", &topic);
+    acl("allow", "read --group billing");
+    eventually("the group is added", || add_offsets(&mut client) == 0);
+    assert_eq!(add_partitions(&mut client), 0);
+
+    // The open transaction is out of reach without the permission for its ID.
+    acl("delete", &id);
+    eventually("the ID is denied", || add_offsets(&mut client) == ID_DENIED);
+    assert_eq!(add_partitions(&mut client), ID_DENIED);
+    assert_eq!(client.call(KAFKAJS_TXN, &commit(producer)).error_code, ID_DENIED);
+    assert_eq!(send(&mut client), [ID_DENIED; 3]);
+
+    acl("allow", &id);
+    eventually("the ID is allowed", || add_offsets(&mut client) == 0);
+    transact(&mut client, producer, 3).unwrap();
+    eventually("the records are committed", || admin.ok(&format!("consume {TOPIC} --exit")) == "a\na\na\n");
 }
 
 #[test]

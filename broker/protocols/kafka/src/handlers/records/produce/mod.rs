@@ -60,9 +60,10 @@ pub async fn stage_request(
         reach: context.reach(),
         version: request.header.api_version,
         verified,
-        forwarding: request
-            .detect_kafkajs(context)
-            .then(|| Forwarding { transactional_id: body.transactional_id.clone() }),
+        forwarding: request.detect_kafkajs(context).then(|| Forwarding {
+            transactional_id: body.transactional_id.clone(),
+            timeout: Duration::from_millis(u64::try_from(body.timeout_ms).unwrap_or(0)),
+        }),
         arrived: request.arrived,
         frame_bytes: request.frame_bytes,
         quota_bytes,
