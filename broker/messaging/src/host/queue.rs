@@ -44,6 +44,8 @@ pub(super) struct Host {
     pub(super) intents: Intents,
     /// Wakes the host's task.
     pub(super) wake: Notify,
+    /// Notified when a gateway has resumed.
+    pub(super) resumed: Notify,
     store: OnceCell<Rc<dyn Store>>,
     /// Whether the store is recovered, so that requests may use it.
     is_loaded: Cell<bool>,
@@ -207,6 +209,7 @@ impl Host {
             state: RefCell::new(state),
             intents: Intents::default(),
             wake: Notify::new(),
+            resumed: Notify::new(),
             store: OnceCell::new(),
             is_loaded: Cell::new(false),
             closed: Cell::new(None),

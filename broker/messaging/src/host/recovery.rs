@@ -126,7 +126,8 @@ pub(super) async fn recover(messaging: &Messaging, host: &Host, store: &dyn Stor
 }
 
 /// Waits until a gateway has resumed. Returns [`Recalled::Pending`] if it is fenced or does not do so in time.
-async fn recall(messaging: &Messaging, host: &Host, Gateway { address, process }: Gateway) -> Recalled {
+async fn recall(messaging: &Messaging, host: &Host, gateway: Gateway) -> Recalled {
+    let Gateway { address, process } = gateway;
     let (context, shard) = (&messaging.context, &messaging.context.shard);
     let recall = Recall { part: host.part, term: host.term, instance: host.instance, process };
     let is_live = || {
@@ -150,7 +151,22 @@ async fn recall(messaging: &Messaging, host: &Host, Gateway { address, process }
         }
         Recalled::Pending
     };
-    reactor::timeout(RECALL_TIMEOUT, attempts).await.unwrap_or(Recalled::Pending)
+    // The next attempt would confirm a resumption only after its backoff, and once the gateway has the reply.
+    let resumed = async {
+        while !has_resumed(host, gateway) {
+            host.resumed.notified().await;
+        }
+        Recalled::Complete
+    };
+    let outcome = async { select(pin!(resumed), pin!(attempts)).await.factor_first().0 };
+    reactor::timeout(RECALL_TIMEOUT, outcome).await.unwrap_or(Recalled::Pending)
+}
+
+/// Returns whether a gateway has resumed with a subscription. Only that names its process.
+fn has_resumed(host: &Host, gateway: Gateway) -> bool {
+    let state = host.state.borrow();
+    let mut holders = state.resumptions.iter().flatten().filter_map(|resumption| resumption.holders.first());
+    holders.any(|(holder, _)| state.subscribers.get(holder).is_some_and(|it| it.gateway() == gateway))
 }
 
 /// Applies the settlements of all gateways, and then restores or revokes their subscriptions.

@@ -176,6 +176,7 @@ impl Session {
             annotations,
             holders,
         });
+        host.resumed.notify_all();
         true
     }
 

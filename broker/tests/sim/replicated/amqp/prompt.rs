@@ -2,7 +2,9 @@
 //! and every repetition. One uses a classic queue, one a stream, and one receives its messages as dead letters.
 
 use std::cell::Cell;
+use std::time::Duration;
 
+use broker_config::ids::ShardId;
 use futures_util::future::join4;
 use reactor::sim::Random;
 use wire::amqp::Table;
@@ -10,10 +12,13 @@ use wire::amqp::method::{
     BasicAck, BasicConsume, BasicPublish, BasicQos, ConfirmSelect, Method, QueueDeclare, QueueDelete,
 };
 
+use super::super::faults::address;
 use super::super::test_cluster::SECOND;
-use super::Workload;
 use super::connection::Connection;
+use super::plan::Plan;
+use super::{Workload, run_plan};
 use crate::client::Disconnected;
+use crate::mover::{self, Moves};
 use crate::workload::pause;
 
 /// The queue that receives the messages of [`EXPIRED`].
@@ -85,4 +90,36 @@ async fn exchange_messages(
         connection.call(QueueDelete { queue: EXPIRED.into(), ..Default::default() }).await?;
     }
     connection.call(QueueDelete { queue: queue(), ..Default::default() }).await.map(drop)
+}
+
+/// The new host must not wait for its next recall of a gateway that has resumed, which comes after 5 ms or more.
+#[test]
+fn moved_queue_delivers_as_soon_as_its_gateway_has_resumed() {
+    let plan = Plan { moves: Moves::constant(1), ..Plan::plain(1, 1) };
+    run_plan(plan, None, async |workload, _| {
+        let mut delays = Box::pin(delays_after_moves(workload)).await.unwrap_or_default();
+        delays.sort_unstable();
+        assert!(delays.len() >= 10 && delays[delays.len() / 2] < Duration::from_millis(3), "{delays:?}");
+    });
+}
+
+/// Moves a queue repeatedly, and returns how long the first message after each move has taken to reach its consumer.
+async fn delays_after_moves(workload: &Workload) -> Result<Vec<Duration>, Disconnected> {
+    const QUEUE: &str = "moving";
+    let (mut connection, mut delays) = (Connection::open(workload.plan.seed, 0).await?, Vec::new());
+    connection.call(QueueDeclare { queue: QUEUE.into(), durable: true, ..Default::default() }).await?;
+    connection.call(BasicConsume { queue: QUEUE.into(), no_ack: true, ..Default::default() }).await?;
+    for _ in 0..20 {
+        reactor::sleep(SECOND / 20).await;
+        let target = ShardId(u32::from(mover::shard_of(address(0), QUEUE, 0) == Some(ShardId(0))));
+        if mover::try_move(address(0), QUEUE, 0, target).await.is_ok() {
+            let (sent, publish) =
+                (reactor::now(), BasicPublish { routing_key: QUEUE.into(), ..Default::default() });
+            connection.publish(publish, &Table::default(), None, b"job").await?;
+            connection.receive(sent + SECOND).await?;
+            delays.push(sent.elapsed());
+        }
+    }
+    connection.call(QueueDelete { queue: QUEUE.into(), ..Default::default() }).await?;
+    Ok(delays)
 }
