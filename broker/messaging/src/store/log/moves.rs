@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::LogStore;
+use super::length_limit::Reservation;
 use super::tally::Tally;
 use crate::host::SuspendedHost;
 use crate::store::selection::ReleasedSelections;
@@ -17,6 +18,7 @@ struct SuspendedStore {
     host: SuspendedHost,
     holders: BTreeMap<HolderId, Arc<str>>,
     selections: ReleasedSelections,
+    reservations: BTreeMap<i64, Reservation>,
     tally: Tally,
     deleted: u64,
     demand_from: i64,
@@ -36,6 +38,7 @@ impl LogStore {
             host,
             holders: self.holders.take(),
             selections: self.selections.release(),
+            reservations: self.reservations.take(),
             tally: self.tally.take(),
             deleted: self.deleted.get(),
             // The messages that arrive during the move do not wait for a consumer either.
@@ -54,6 +57,7 @@ impl LogStore {
         self.predecessor.set(Some(Box::new(suspended.host)));
         self.holders.replace(suspended.holders);
         self.selections.adopt(suspended.selections);
+        self.reservations.replace(suspended.reservations);
         self.tally.replace(suspended.tally);
         self.deleted.set(suspended.deleted);
         self.demand_from.set(suspended.demand_from);
