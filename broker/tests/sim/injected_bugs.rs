@@ -153,6 +153,13 @@ fn detects_injected_amqp_bugs() {
 }
 
 #[test]
+fn detects_injected_amqp_bugs_in_commits() {
+    for (scenario, bugs) in replicated::amqp::transfers::scenarios::SCENARIOS {
+        assert_detected(bugs.iter().copied(), scenario);
+    }
+}
+
+#[test]
 fn detects_injected_mqtt_bugs() {
     assert_detected([InjectedBug::MqttEvictsBacklog], replicated::mqtt::run);
     for (scenario, bugs) in replicated::mqtt::scenarios::SCENARIOS {

@@ -35,7 +35,7 @@ const SEEDS: [(u64, &str); 5] = [
 const QUEUE_SEEDS: [u64; 2] = [1, 4];
 /// Seeds of the workload for hidden records, for one node and for three.
 const HIDDEN_RECORD_SEEDS: [u64; 2] = [1, 2];
-/// Seeds of the AMQP workload, for one node and for three.
+/// Seeds of the AMQP workloads, for one node and for three.
 const AMQP_SEEDS: [u64; 2] = [1, 2];
 /// Seeds of the workload for asynchronous topics, for one node and for three.
 const ASYNC_SEEDS: [u64; 2] = [7, 16];
@@ -68,6 +68,13 @@ fn hidden_record_seeds_pass() {
 fn amqp_seeds_pass() {
     for seed in AMQP_SEEDS {
         replicated::amqp::run(seed, None);
+    }
+}
+
+#[test]
+fn transfer_seeds_pass() {
+    for seed in AMQP_SEEDS {
+        replicated::amqp::transfers::run(seed, None);
     }
 }
 

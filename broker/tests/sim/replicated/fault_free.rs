@@ -25,7 +25,7 @@ use crate::env_number;
 use crate::mover::{self, Moves};
 
 /// Each workload, with the injected bugs that it detects.
-pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 6] = [
+pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 7] = [
     (
         kafka::run,
         &[
@@ -40,6 +40,7 @@ pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 6] = [
     (amqp::run_fault_free, &[InjectedBug::MoveInterruptsForwarding]),
     (mqtt::run_fault_free, &[]),
     (rocketmq::run_fault_free, &[]),
+    (amqp::transfers::run_fault_free, &[]),
 ];
 
 /// The longest time that a request or a delivery may take. It is below the backoffs of replication and of queue hosts.

@@ -28,7 +28,7 @@ pub(super) fn check_delivery(
     let original = history.copies.get(&CopyId { is_dead_letter: false, ..copy });
     if copy.is_dead_letter {
         let has_cause = match headers.get("x-first-death-reason").and_then(Value::as_str) {
-            Some("rejected") => original.is_some_and(|fate| fate.is_rejected),
+            Some("rejected") => original.is_some_and(|fate| fate.rejections > 0),
             Some("expired") => copy.queue == Queue::Expiring && age_ms >= plan.ttl_ms,
             Some("delivery_limit") => copy.queue == Queue::Orders && plan.delivery_limit.is_some(),
             _ => false,
@@ -72,6 +72,17 @@ pub(super) fn check_repetition(
         ));
     }
     Ok(())
+}
+
+/// Records a successful commit that acknowledges `copy`. Only a forwarded message can have another one.
+pub(super) fn check_commit(history: &mut History, copy: CopyId, commit: Observation) -> Verdict {
+    let fate = history.copies.entry(copy).or_default();
+    match fate.commit.replace(commit) {
+        Some(earlier) if !copy.is_dead_letter && !copy.queue.is_forwarded_to() => {
+            Err(format!("{copy:?} is acknowledged in {earlier:?}, and again in {commit:?}"))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Checks the history once the queues are empty. `losses_max` returns how many published messages the crashes may have

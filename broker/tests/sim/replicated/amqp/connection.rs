@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use reactor::sim::Random;
 use reactor::{Instant, TcpStream};
-use wire::amqp::method::{BasicPublish, ChannelClose, ChannelOpen, ConnectionCloseOk, Method};
+use wire::amqp::method::{
+    BasicGet, BasicPublish, ChannelClose, ChannelOpen, ConnectionCloseOk, Method, TxCommit,
+};
 use wire::amqp::properties::{PERSISTENT, Properties};
 use wire::amqp::{ReplyCode, Table};
 use wire_client::amqp::{Options, Session};
@@ -22,6 +24,8 @@ const HEARTBEAT_SECONDS: u16 = 5;
 const SILENCE_MAX: Duration = Duration::from_secs(12);
 /// How long the client waits for the handshake before it tries another node.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
+/// The words with which the broker promises that a commit has no effect.
+const ROLLED_BACK: &str = "rolled back";
 
 /// A connection with an open channel. It must be dropped after an error.
 pub(crate) struct Connection {
@@ -31,6 +35,8 @@ pub(crate) struct Connection {
     session: Session,
     /// The deliveries, confirms and returns that arrived before the response to a call.
     pub(super) overtaken: VecDeque<Incoming>,
+    /// The text with which the broker has closed the channel or the connection, if it has.
+    pub(super) close_reason: String,
     last_sent: Instant,
     last_received: Instant,
 }
@@ -41,6 +47,14 @@ pub(crate) struct Incoming {
     pub(crate) method: Method,
     pub(super) headers: Table,
     pub(super) body: Vec<u8>,
+}
+
+/// What a client learns from `tx.commit`. The connection must be dropped unless the commit has succeeded.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(super) enum CommitOutcome {
+    Committed,
+    RolledBack,
+    Unknown,
 }
 
 impl Connection {
@@ -71,10 +85,11 @@ impl Connection {
                     heartbeat_seconds: HEARTBEAT_SECONDS,
                 }),
                 overtaken: VecDeque::new(),
+                close_reason: String::new(),
                 last_sent: reactor::now(),
                 last_received: reactor::now(),
             };
-            assert!(matches!(connection.response().await?, Method::ConnectionOpenOk(_)));
+            assert!(matches!(connection.response().await?.method, Method::ConnectionOpenOk(_)));
             connection.call(ChannelOpen::default()).await?;
             Ok(connection)
         };
@@ -118,9 +133,23 @@ impl Connection {
     pub(crate) async fn call(&mut self, method: impl Into<Method>) -> Result<Method, Disconnected> {
         let method = method.into();
         self.send(method.clone()).await?;
-        let ((class, id), response) = (method.id(), self.response().await?);
+        let ((class, id), response) = (method.id(), self.response().await?.method);
         assert_eq!(response.id(), (class, id + 1), "seed {}: {response:?} follows {method:?}", self.seed);
         Ok(response)
+    }
+
+    /// Returns the next message of a queue, if it has one.
+    pub(super) async fn get(&mut self, queue: &str) -> Result<Option<Incoming>, Disconnected> {
+        self.send(BasicGet { queue: queue.into(), ..Default::default() }).await?;
+        Ok(Some(self.response().await?).filter(|it| !matches!(it.method, Method::BasicGetEmpty(_))))
+    }
+
+    pub(super) async fn commit(&mut self) -> CommitOutcome {
+        match self.call(TxCommit {}).await {
+            Ok(_) => CommitOutcome::Committed,
+            Err(Disconnected) if self.close_reason.contains(ROLLED_BACK) => CommitOutcome::RolledBack,
+            Err(Disconnected) => CommitOutcome::Unknown,
+        }
     }
 
     /// Returns the next delivery, confirm or return, or `None` at the deadline.
@@ -131,7 +160,7 @@ impl Connection {
         }
     }
 
-    async fn response(&mut self) -> Result<Method, Disconnected> {
+    async fn response(&mut self) -> Result<Incoming, Disconnected> {
         loop {
             let Some(incoming) = self.read(reactor::now() + SECOND).await? else { continue };
             match incoming.method {
@@ -141,7 +170,7 @@ impl Connection {
                 | Method::BasicReturn(_) => {
                     self.overtaken.push_back(incoming);
                 }
-                response => return Ok(response),
+                _ => return Ok(incoming),
             }
         }
     }
@@ -192,14 +221,15 @@ impl Connection {
         Some(Incoming { method: incoming.method, headers, body: incoming.body })
     }
 
-    /// Asserts that a fault can explain why the broker closes a channel or a connection.
-    fn check_reason(&self, code: u16, text: &str) {
+    /// Asserts that a fault can explain why the broker closes a channel or a connection, and keeps the reason.
+    fn check_reason(&mut self, code: u16, text: &str) {
         tracing::info!(node = self.node + 1, code, text, at = ?reactor::now(), "the broker has closed a client");
+        text.clone_into(&mut self.close_reason);
         let is_plausible = match ReplyCode::from_code(code) {
+            _ if text.contains(ROLLED_BACK) || text.contains("outcome unknown") => true,
             Some(ReplyCode::ConnectionForced) => true,
             Some(ReplyCode::InternalError) => text.contains("timed out"),
             Some(ReplyCode::NotFound) => text.ends_with("due to timeout"),
-            Some(ReplyCode::PreconditionFailed) => text.ends_with("partial tx completion"),
             _ => false,
         };
         assert!(

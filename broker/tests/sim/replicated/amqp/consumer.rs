@@ -10,15 +10,13 @@ use broker_node::start::simulated;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use reactor::sim::Random;
-use wire::amqp::method::{
-    BasicAck, BasicConsume, BasicNack, BasicQos, BasicReject, Method, TxCommit, TxSelect,
-};
+use wire::amqp::method::{BasicAck, BasicConsume, BasicNack, BasicQos, BasicReject, Method, TxSelect};
 use wire::amqp::{Table, Value};
 
 use super::super::faults::address;
 use super::super::inspect;
 use super::super::test_cluster::until;
-use super::connection::{Connection, Incoming};
+use super::connection::{CommitOutcome, Connection, Incoming};
 use super::history::{CopyId, Observation, Process, color_of, number_of};
 use super::plan::Plan;
 use super::topology::Queue;
@@ -265,7 +263,7 @@ impl<'a> Consumer<'a> {
 
     /// Settles most deliveries, or all of them if the faults are healed.
     async fn settle(&mut self, is_calm: bool) -> Result<(), Disconnected> {
-        let (mut acknowledged, count) = (Vec::new(), self.unsettled.len());
+        let (mut acknowledged, mut rejected, count) = (Vec::new(), Vec::new(), self.unsettled.len());
         for (delivery_tag, Delivery { copy, is_held }) in self.unsettled.clone() {
             // After a lost subscription, a held message is delivered again, and its earlier delivery is obsolete.
             let is_obsolete = self.unsettled.range(delivery_tag + 1..).any(|(_, later)| later.copy == copy);
@@ -277,11 +275,12 @@ impl<'a> Consumer<'a> {
                 }
                 1 => continue,
                 2 if self.role.queue.has_dead_letters() => {
-                    self.workload.history.borrow_mut().copies.entry(copy).or_default().is_rejected = true;
+                    self.workload.history.borrow_mut().copies.entry(copy).or_default().rejections += 1;
+                    rejected.push(copy);
                     BasicReject { delivery_tag, requeue: false }.into()
                 }
                 _ => {
-                    self.workload.history.borrow_mut().copies.entry(copy).or_default().is_acknowledged = true;
+                    self.workload.history.borrow_mut().copies.entry(copy).or_default().acknowledgements += 1;
                     acknowledged.push(copy);
                     BasicAck { delivery_tag, multiple: false }.into()
                 }
@@ -291,13 +290,26 @@ impl<'a> Consumer<'a> {
             self.connection.send(method).await?;
         }
         if self.role.is_transactional && self.unsettled.len() < count {
-            self.commit(&acknowledged).await?;
+            self.commit(&acknowledged, &rejected).await?;
         }
         Ok(())
     }
 
-    async fn commit(&mut self, acknowledged: &[CopyId]) -> Result<(), Disconnected> {
-        self.connection.call(TxCommit {}).await.inspect_err(|_| self.workload.count("commits failed", 1))?;
+    async fn commit(&mut self, acknowledged: &[CopyId], rejected: &[CopyId]) -> Result<(), Disconnected> {
+        let outcome = self.connection.commit().await;
+        if outcome == CommitOutcome::RolledBack {
+            let copies = &mut self.workload.history.borrow_mut().copies;
+            for copy in acknowledged {
+                copies.entry(*copy).or_default().acknowledgements -= 1;
+            }
+            for copy in rejected {
+                copies.entry(*copy).or_default().rejections -= 1;
+            }
+        }
+        if outcome != CommitOutcome::Committed {
+            self.workload.count("commits failed", 1);
+            return Err(Disconnected);
+        }
         while let Some(incoming) = self.connection.overtaken.pop_front() {
             self.record(&incoming);
         }
@@ -307,7 +319,11 @@ impl<'a> Consumer<'a> {
             image_version: inspect::version(),
         };
         for copy in acknowledged {
-            self.workload.history.borrow_mut().copies.entry(*copy).or_default().commit.get_or_insert(commit);
+            self.workload.verify(checks::check_commit(
+                &mut self.workload.history.borrow_mut(),
+                *copy,
+                commit,
+            ));
         }
         self.workload.count("acknowledgements committed", acknowledged.len());
         Ok(())

@@ -6,6 +6,7 @@ use reactor::Instant;
 
 use super::connection::Connection;
 use super::topology::{Queue, Route};
+use super::transfers::Books;
 
 /// The history of a run. A message is identified by its index in `messages`.
 #[derive(Default)]
@@ -29,6 +30,7 @@ pub(super) struct History {
     pub(super) isolated_node: Option<usize>,
     /// The gateway of the single active consumer, while that is working.
     pub(super) active_consumer: Option<Process>,
+    pub(super) books: Books,
     /// Makes all consumers leave.
     pub(super) is_finished: bool,
 }
@@ -62,13 +64,15 @@ pub(super) struct CopyId {
 /// What consumers have done with a copy. The broker may not have received a settlement.
 #[derive(Default, Debug)]
 pub(super) struct Fate {
-    pub(super) is_acknowledged: bool,
-    pub(super) is_rejected: bool,
+    /// The number of acknowledgements that have not been rolled back.
+    pub(super) acknowledgements: usize,
+    /// The number of rejections that have not been rolled back.
+    pub(super) rejections: usize,
     /// Whether it was delivered without the flag `redelivered`.
     pub(super) has_unmarked_delivery: bool,
     /// The gateway of the consumer that has received it, and has not requeued it.
     pub(super) owner: Option<Process>,
-    /// The first acknowledgement that `tx.commit-ok` has followed.
+    /// The acknowledgement that `tx.commit-ok` has followed.
     pub(super) commit: Option<Observation>,
 }
 
@@ -110,7 +114,7 @@ impl History {
                 is_dead_letter: false,
             })
         });
-        let is_acknowledged = |copy| self.copies.get(&copy).is_some_and(|fate| fate.is_acknowledged);
+        let is_acknowledged = |copy| self.copies.get(&copy).is_some_and(|fate| fate.acknowledgements > 0);
         copies.filter(move |copy| {
             !is_acknowledged(*copy) && !is_acknowledged(CopyId { is_dead_letter: true, ..*copy })
         })

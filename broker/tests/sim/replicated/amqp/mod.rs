@@ -3,7 +3,7 @@
 //! The clients speak the real protocol to any node, and reconnect when they are closed. Publishers send to the queues
 //! of [`topology`] with confirms. Consumers acknowledge, requeue and reject, and sometimes leave or vanish. At the end
 //! all faults are healed, the queues must drain, every consumer must be served again, and [`checks`] verifies the
-//! history.
+//! history. The runs of [`transfers`] have other queues and clients, which work in transactions.
 //!
 //! * `AMQP_SEEDS=500 cargo test --profile sim -p broker --test sim amqp_runs_of_many` runs that many seeds, starting at
 //!   `SIM_FROM` or at a seed derived from the clock. Odd seeds have one node, and even seeds three.
@@ -23,6 +23,7 @@ mod publisher;
 pub(crate) mod scenarios;
 mod single_active;
 mod topology;
+pub(crate) mod transfers;
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -102,7 +103,7 @@ impl RunPlan for Plan {
     fn fault_profile(&self) -> FaultProfile {
         FaultProfile {
             name: "AMQP faults",
-            topics: &TARGETS,
+            topics: if self.has_transfers { &transfers::TARGETS } else { &TARGETS },
             allows_unclean: false,
             special_fault: |faults, node| Box::pin(stall_disk(faults, node)),
         }
@@ -144,6 +145,9 @@ fn run_plan(
 ) -> Counts {
     let prepare = |_: &Simulation, options: &mut NodeOptions| options.has_amqp = true;
     harness::run(plan, injected, prepare, async move |workload, faults| {
+        if workload.plan.has_transfers {
+            return Box::pin(transfers::run_clients(workload, faults, script)).await;
+        }
         Box::pin(workload.within("the queues to be declared", topology::declare(workload))).await;
         let readers = spawn_all(consumer::all(workload).into_iter().chain(logs::readers(workload)));
         let mut writers = publisher::all(workload);
@@ -175,7 +179,9 @@ fn run_plan(
             |queue: Queue| faults.cluster.crashes.borrow().losses_max(partition_id(queue.name(), 0).unwrap());
         workload.verify(checks::check(&workload.history.borrow(), losses_max));
         workload.count("early confirms lost", workload.history.borrow().unfinished().count());
-        workload.clean_up().await;
+        workload.history.borrow_mut().abandoned.clear();
+        Box::pin(workload.within("the queues to be deleted", topology::delete(workload))).await;
+        workload.await_released().await;
     })
 }
 
@@ -197,10 +203,8 @@ impl Workload {
         self.within("the queues to drain", until(|| logs::nonempty_topics().is_empty())).await;
     }
 
-    /// Checks that closing the connections and deleting the queues frees their memory.
-    async fn clean_up(&self) {
-        self.history.borrow_mut().abandoned.clear();
-        Box::pin(self.within("the queues to be deleted", topology::delete(self))).await;
+    /// Checks that closing the connections and deleting the queues has freed their memory.
+    async fn await_released(&self) {
         let _ = reactor::timeout(STEP_TIMEOUT / 4, until(|| check_released().is_ok())).await;
         self.verify(check_released());
     }

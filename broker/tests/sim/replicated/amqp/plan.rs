@@ -36,6 +36,10 @@ pub(super) struct Plan {
     pub(super) has_async_replication: bool,
     /// Whether some consumers have selectors. Messages and the queue `pinned` then have priorities.
     pub(super) has_selectors: bool,
+    /// Whether the queues and clients are those of [`transfers`](super::transfers).
+    pub(super) has_transfers: bool,
+    /// Whether leaders change only as planned. A transfer then fails only for a full queue or a stopping gateway.
+    pub(super) has_only_planned_changes: bool,
 }
 
 impl Plan {
@@ -58,6 +62,8 @@ impl Plan {
             is_async: false,
             has_async_replication: false,
             has_selectors: false,
+            has_transfers: false,
+            has_only_planned_changes: false,
         }
     }
 
@@ -80,6 +86,8 @@ impl Plan {
             is_async: super::super::is_async(seed),
             has_async_replication: false,
             has_selectors: seed % 4 >= 2,
+            has_transfers: false,
+            has_only_planned_changes: false,
         }
     }
 }

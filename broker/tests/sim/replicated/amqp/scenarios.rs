@@ -52,13 +52,17 @@ fn node_loses_power(seed: u64, injected: Option<InjectedBug>) -> Counts {
 
 /// Outboxes repeat their batches and then give them up. The disk recovers and stores them after all.
 fn disk_stalls_until_nacks(seed: u64, injected: Option<InjectedBug>) -> Counts {
-    let counts = run_plan(Plan::plain(seed, 1), injected, async |_, faults| {
+    let counts = stall_disk(Plan::plain(seed, 1), injected);
+    assert!(counts.0.contains_key("messages nacked"), "seed {seed}: no batch has timed out");
+    counts
+}
+
+pub(super) fn stall_disk(plan: Plan, injected: Option<InjectedBug>) -> Counts {
+    run_plan(plan, injected, async |_, faults| {
         sleep(2 * SECOND).await;
         faults.delay_disk(0, NACK_DELAY).await;
         sleep(NACK_DELAY).await;
-    });
-    assert!(counts.0.contains_key("messages nacked"), "seed {seed}: no batch has timed out");
-    counts
+    })
 }
 
 /// Messages expire and are rejected while the disk is too full for their dead letters.
@@ -102,7 +106,11 @@ fn links_are_slow(seed: u64, injected: Option<InjectedBug>) -> Counts {
 
 /// Short partitions make calls fail, but end before the sessions time out.
 fn calls_between_nodes_are_lost(seed: u64, injected: Option<InjectedBug>) -> Counts {
-    run_plan(Plan::plain(seed, 3), injected, async |_, faults| {
+    lose_calls(Plan::plain(seed, 3), injected)
+}
+
+pub(super) fn lose_calls(plan: Plan, injected: Option<InjectedBug>) -> Counts {
+    run_plan(plan, injected, async |_, faults| {
         for node in 0..3 {
             sleep(2 * SECOND).await;
             faults.set_peer_links(node, Link::Partitioned).await;
@@ -115,7 +123,11 @@ fn calls_between_nodes_are_lost(seed: u64, injected: Option<InjectedBug>) -> Cou
 
 /// All nodes lose contact until their sessions have timed out, but not for long enough to close their connections.
 fn sessions_time_out(seed: u64, injected: Option<InjectedBug>) -> Counts {
-    run_plan(Plan { holds_messages: true, ..Plan::plain(seed, 3) }, injected, async |_, faults| {
+    time_out_sessions(Plan { holds_messages: true, ..Plan::plain(seed, 3) }, injected)
+}
+
+pub(super) fn time_out_sessions(plan: Plan, injected: Option<InjectedBug>) -> Counts {
+    run_plan(plan, injected, async |_, faults| {
         for _ in 0..2 {
             sleep(4 * SECOND).await;
             for node in 0..2 {
@@ -137,7 +149,7 @@ fn hosts_with_async_replication_are_moved(seed: u64, injected: Option<InjectedBu
     move_hosts(Plan { has_async_replication: true, ..steady_consumers(seed) }, injected)
 }
 
-fn move_hosts(plan: Plan, injected: Option<InjectedBug>) -> Counts {
+pub(super) fn move_hosts(plan: Plan, injected: Option<InjectedBug>) -> Counts {
     run_plan(Plan { has_reassignments: true, ..plan }, injected, async |workload, faults| {
         for node in 0..3 {
             sleep(3 * SECOND).await;
@@ -283,7 +295,9 @@ async fn recover(workload: &Workload, faults: &mut Faults) {
     workload
         .within("a healthy cluster", until(|| newest_image().is_some_and(|image| is_healthy(&image, 3))))
         .await;
-    workload.await_active_consumer().await;
+    if workload.plan.has_single_active_consumer {
+        workload.await_active_consumer().await;
+    }
 }
 
 /// Set `AMQP_SCENARIO_SEEDS` to run each scenario with that many seeds, and `SCENARIO` to run only the one with that

@@ -147,6 +147,12 @@ pub(super) async fn declare(workload: &Workload) {
     call_all(workload, "declarations", Queue::ALL.map(queue).into_iter().chain(routing)).await;
     let configs = vec![("segment.ms", "300".to_owned())];
     alter_configs(&workload.client(0, "setup"), TOPIC_RESOURCE, Queue::Pinned.name(), configs).await;
+    set_policy(workload).await;
+}
+
+/// Makes all queues asynchronous, if the plan says so.
+pub(super) async fn set_policy(workload: &Workload) {
+    let plan = &workload.plan;
     if plan.is_async || plan.has_async_replication {
         let definition = serde_json::json!({
             "durability": if plan.is_async { "async" } else { "fsync" },
