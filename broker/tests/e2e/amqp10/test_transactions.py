@@ -1,4 +1,4 @@
-"""Local transactions: a reported rollback has stored nothing, and no input is consumed without its output."""
+"""Local transactions: all sends and outcomes take effect or none, and none after a reported rollback."""
 
 import contextlib
 
@@ -54,10 +54,10 @@ class TransactionTest(PublishTest):
         self.assertEqual(relay.receiver.receive().count, 1)
         self.assert_contents(relay, 1, 0)
 
-    def assert_unknown(self, relay, number, detail):
+    def assert_unknown(self, relay, number):
         ended = self.refused("internal-error", relay.coordinator.outcome, number)
         self.assertEqual(ended.kind, "detach")
-        self.assertRegex(ended.description, f"outcome unknown.*{detail}")
+        self.assertIn("outcome unknown", ended.description)
         relay.coordinator.detach()
         coordinator = relay.session.coordinator()
         self.assertEqual(coordinator.discharge(coordinator.declare()), ACCEPTED)
@@ -192,12 +192,11 @@ class Failures(TransactionTest):
         (relay := self.relay()).start_commit()
         self.assert_contents(relay, 0, 1)
 
-    def test_partly_stored_commit_is_not_reported_as_a_rollback(self):
+    def test_full_queue_makes_the_commit_a_rollback(self):
         relay = self.relay()
-        relay.session.sender(self.declare(**ONE_MESSAGE)).send(b"first").send(b"second", transaction=relay.id)
-        self.assert_unknown(relay, relay.start_commit(), "some sent messages")
-        self.assertEqual(relay.receiver.receive().count, 1)
-        self.assert_contents(relay, 1, 1)
+        relay.session.sender(full := self.declare(**ONE_MESSAGE)).send(b"first").send(b"second", transaction=relay.id)
+        self.assert_commit_rolls_back(relay)
+        self.assertEqual(self.drain(full), [b"first"])
 
     def test_invalid_requests_are_rejected(self):
         coordinator = self.session().coordinator()
@@ -256,10 +255,11 @@ class Failover(TransactionTest):
         self.assertEqual(self.session(self.host).receiver(relay.input).bodies(1), [b"work"])
         number = relay.start_commit()
         self.gateway.resume()
-        # If the gateway notices the loss too late, the outcome is unknown.
+        # A gateway that notices its isolation first closes the connection instead.
         with contextlib.suppress(Ended):
             self.assert_rejected("transaction:rollback", relay.coordinator.outcome(number))
-            self.assertEqual(self.drain(relay.output), [])
+        self.broker.cli("cluster", "wait", "--timeout", TIMEOUT)
+        self.assertEqual(self.drain(relay.output), [])
 
 
 class UnavailableQueues(TransactionTest):
@@ -270,7 +270,7 @@ class UnavailableQueues(TransactionTest):
         self.broker.cli("topic", "create", topic, "-p", 1)
         return self.declare(self.unique(), source=topic)
 
-    def test_commit_that_cannot_store_or_settle_has_an_unknown_outcome(self):
+    def test_commit_rolls_back_without_its_target_and_has_an_unknown_outcome_without_its_source(self):
         gateway, _, host = self.broker.nodes
         session = self.session(gateway)
         unstored = Relay(session, self.hosted(gateway), self.hosted(host))
@@ -278,13 +278,19 @@ class UnavailableQueues(TransactionTest):
         healthy = Relay(session, self.hosted(gateway), self.hosted(gateway))
         host.pause()
         storing, settling, plain = unstored.start_commit(), unsettled.start_commit(), unstored.sender.start(b"plain")
-        self.assertEqual(session.receiver(unsettled.output).bodies(1), [b"work"])
+        session.connection.poll(0.5)
         host.kill()
         self.assertEqual(healthy.commit(), ACCEPTED)
 
         session.connection.socket.settimeout(2 * TIMEOUT)
-        self.assert_unknown(unstored, storing, "some sent messages")
-        self.assert_unknown(unsettled, settling, "all sent messages are stored")
+        self.assert_rejected("transaction:rollback", unstored.coordinator.outcome(storing))
+        self.assert_unknown(unsettled, settling)
         self.assert_rejected("resource-limit-exceeded", unstored.sender.outcome(plain))
         self.assertEqual(unstored.receiver.receive().count, 1)
-        self.eventually(lambda: gateway.metric("corelane_amqp10_commits_in_doubt_total") == 2)
+        self.eventually(lambda: gateway.metric("corelane_amqp10_commits_in_doubt_total") == 1)
+        # The host has read neither commit.
+        self.broker.start()
+        session.connection.abort()
+        for relay in unstored, unsettled:
+            self.assertEqual(self.session().receiver(relay.input).bodies(1), [b"work"])
+            self.assertEqual(self.drain(relay.output), [])

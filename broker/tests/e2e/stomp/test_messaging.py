@@ -152,6 +152,20 @@ class Acknowledgements(StompTest):
         client.call("ABORT", transaction="aborted").call("COMMIT", transaction="committed").disconnect()
         self.assertEqual(self.drain(self.queue), ["0", "2", "committed"])
 
+    @corelane_only
+    def test_full_queue_rolls_the_commit_back(self):
+        arguments = {"x-max-length": 1, "x-overflow": "reject-publish"}
+        self.channel().queue_declare(full := self.unique(), durable=True, arguments=arguments)
+        client, [id] = self.hold("client-individual", 1)
+        client.send(f"/queue/{full}", "first").write("BEGIN", transaction="t")
+        client.write("ACK", id=id, transaction="t")
+        for destination in self.queue, f"/queue/{full}":
+            client.write("SEND", "output", destination=destination, transaction="t")
+        client.write("COMMIT", transaction="t")
+        self.assertEqual(client.error(), "Transaction rolled back")
+        self.assertIsNone(client.read())
+        self.assertCountEqual(self.client().subscribe(self.queue).send(self.queue, "end").bodies(2), ["0", "end"])
+
     def test_message_in_a_transaction_gets_its_receipt_after_the_commit(self):
         client = self.client().call("BEGIN", transaction="t")
         client.write("SEND", destination=self.queue, transaction="t", receipt="held")

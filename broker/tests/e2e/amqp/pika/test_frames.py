@@ -331,13 +331,19 @@ class Messages(RawTest):
         client.call(1, Basic.Recover(True), Basic.RecoverOk)
         self.expect_count(client, queue, 2)
 
-    def test_rejected_publish_fails_the_commit(self):
+    @corelane_only
+    def test_full_queue_rolls_the_commit_back(self):
         client = self.raw().open()
-        queue = self.queue(client, 1, **{"x-max-length": 1, "x-overflow": "reject-publish"})
+        source, target = self.queue(client, 1), self.queue(client, 0)
+        full = self.queue(client, 1, **{"x-max-length": 1, "x-overflow": "reject-publish"})
         client.call(1, Tx.Select(), Tx.SelectOk)
-        client.send(publish(1, queue, b"x"))
+        client.call(1, Basic.Get(queue=source), Basic.GetOk)
+        client.send(on_1(Basic.Ack(1)), publish(1, target, b"x"), publish(1, full, b"x"))
         close = client.call(1, Tx.Commit(), Channel.Close)
-        self.assertEqual(close.reply_text, "PRECONDITION_FAILED - partial tx completion")
+        self.assertRegex(close.reply_text, "^PRECONDITION_FAILED - the transaction was rolled back: .* is full$")
+        client = self.raw().open()
+        self.eventually(lambda: self.ready_count(client, source) == 1)
+        self.assertEqual([self.ready_count(client, queue) for queue in (target, full)], [0, 1])
 
     @corelane_only
     def test_transaction_size_is_limited(self):

@@ -121,9 +121,9 @@ class Transactions extends JmsSuite {
         expect(output, "done");
     }
 
-    public void partialCommitIsNotReportedAsARollback() throws Exception {
+    public void fullQueueRollsTheCommitBack() throws Exception {
         if (IS_REFERENCE) {
-            // Commits are atomic in Artemis.
+            // The test cannot limit a queue in Artemis.
             return;
         }
         // jms_clients.py has filled this queue, which rejects further messages.
@@ -131,16 +131,11 @@ class Transactions extends JmsSuite {
         send(queue, "a");
         var consumer = transacted.createConsumer(queue);
         transacted.createProducer().send(output, receive(consumer)).send(full, "rejected");
-        try {
-            transacted.commit();
-            throw new AssertionError("the commit succeeded");
-        } catch (JMSRuntimeException failure) {
-            assertEquals(JMSRuntimeException.class, failure.getClass());
-        }
+        assertThrows(TransactionRolledBackRuntimeException.class, transacted::commit);
         expectDelivery(consumer, "a", 2);
         transacted.createProducer().send(output, "again");
         transacted.commit();
-        expect(output, "a", "again");
+        expect(output, "again");
         expect(consumer);
     }
 
