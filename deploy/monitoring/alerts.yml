@@ -430,8 +430,8 @@ groups:
         expr: sum by (job) (increase(corelane_amqp10_commits_in_doubt_total[15m])) > 0
         labels: { severity: warning }
         annotations:
-          summary: 'JMS or AMQP 1.0 commits on {{ $labels.job }} have failed with an unknown outcome'
-          description: 'A queue was full or unavailable, and consumers may see duplicates. See "Transactions" in docs/migrate/activemq.md.'
+          summary: 'JMS, AMQP or STOMP commits on {{ $labels.job }} have failed with an unknown outcome'
+          description: 'A queue was unavailable, and a client that repeats its sends may create duplicates. See docs/reference/transactions.md.'
 
       - alert: CorelaneJmsDeadLetters
         expr: sum by (job, vhost, queue) (corelane_amqp_queue_ready_messages{queue=~"amq[.]dlq[.].+"}) > 0

@@ -97,6 +97,8 @@ pub enum Symptom {
     DeadLetters,
     /// The dead-letter route of a queue or a share group leads nowhere. The count is 0.
     DeadEnd,
+    /// Committed transactions wait for one of their queues. The count is the transactions.
+    CommitWaiting,
 }
 
 /// One entry of the list "Needs attention". Findings with the same symptom, subject and client are merged: their counts
@@ -229,7 +231,7 @@ impl Subject {
 }
 
 impl Symptom {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::DiskFilling,
         Self::ForwardPaused,
         Self::Stuck,
@@ -239,6 +241,7 @@ impl Symptom {
         Self::FallingBehind,
         Self::DeadLetters,
         Self::DeadEnd,
+        Self::CommitWaiting,
     ];
 
     /// Returns the name in JSON and in metric labels.
@@ -253,6 +256,7 @@ impl Symptom {
             Self::FallingBehind => "falling-behind",
             Self::DeadLetters => "dead-letters",
             Self::DeadEnd => "dead-end",
+            Self::CommitWaiting => "commit-waiting",
         }
     }
 }

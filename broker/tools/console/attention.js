@@ -7,7 +7,7 @@ import { chart, count, duration, h, patch, seconds, table } from "./view.js";
 /** The number of entries that are shown until the user asks for all. */
 const ENTRIES_SHOWN = 5;
 /** The symptoms that have stopped messages, or soon will. The others are trends. */
-const URGENT = ["disk-filling", "forward-paused", "dead-end", "stuck", "nearly-full"];
+const URGENT = ["disk-filling", "forward-paused", "dead-end", "commit-waiting", "stuck", "nearly-full"];
 
 function since(startMs) {
   const [start, ageMs] = [new Date(startMs), Math.max(1000, Date.now() - startMs)];

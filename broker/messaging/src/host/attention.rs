@@ -121,9 +121,22 @@ impl<'a> Pass<'a> {
         Self { messaging, report: Report::default(), now_ms, after_ms }
     }
 
+    /// Adds the commits that a host has not been able to carry out. Intents exist only once all nodes know the symptom.
+    fn add_commits(&mut self, host: &Host, queue: &QueueDefinition) {
+        let waiting_ms = host.intents.waiting_times().into_iter().map(|time| time.as_millis() as i64);
+        for since_ms in waiting_ms.filter(|ms| *ms >= self.after_ms).map(|ms| self.now_ms - ms) {
+            self.report.add_finding(Finding {
+                detail: "the node's log names the queue that is unavailable or rejects the messages".to_owned(),
+                command: ["cluster", "status"].map(str::to_owned).into(),
+                ..Finding::new(Symptom::CommitWaiting, subject_of(queue), "", since_ms, 1)
+            });
+        }
+    }
+
     /// Adds the backlog and the findings of a host. This reads nothing from the disk.
     pub(super) fn add(&mut self, host: &Host) {
         let queue = host.queue();
+        self.add_commits(host, &queue);
         let Some(store) = host.store().filter(|_| !is_internal(&queue)) else { return };
         let (state, depth) = (&mut *host.state.borrow_mut(), store.depth());
         let is_stream = queue.kind == QueueType::Stream;

@@ -154,6 +154,13 @@ impl Intents {
         self.find(|phase| !matches!(phase, Phase::Ended { .. })).is_some()
     }
 
+    /// Returns how long each committed intent has been waiting for its targets and sources on this host.
+    pub(super) fn waiting_times(&self) -> Vec<Duration> {
+        let entries = self.entries.borrow();
+        let committed = entries.values().filter(|entry| matches!(entry.intent.phase, Phase::Committed(_)));
+        committed.map(|entry| entry.since.elapsed()).collect()
+    }
+
     /// Wakes everything that waits for an intent, because the host has closed.
     pub(super) fn close(&self) {
         self.entries.borrow().values().for_each(|entry| entry.changed.notify_all());

@@ -15,6 +15,7 @@ use reactor::metrics::{Counter, Gauge};
 use super::{ConnectionInfo, Event, Registry};
 use crate::Messaging;
 use crate::host::metrics::{measure_queues, report_queues};
+use crate::transaction::CommitError;
 
 reactor::metrics! {
     /// The counters of a shard that are not [`Event`]s.
@@ -23,6 +24,15 @@ reactor::metrics! {
         connections_opened: Counter => Amqp Summed "corelane_amqp_connections_opened_total"
             "AMQP, MQTT and STOMP connections that have completed their handshake"
             "close to the rate of messages: clients connect for every message";
+        commits: Counter => Amqp Summed "corelane_amqp10_commits_total"
+            "transactions of AMQP 1.0, AMQP 0-9-1 and STOMP that were committed"
+            "";
+        rollbacks: Counter => Amqp Summed "corelane_amqp10_rollbacks_total"
+            "such transactions that a client or a failed commit has rolled back"
+            "";
+        commits_in_doubt: Counter => Amqp Summed "corelane_amqp10_commits_in_doubt_total"
+            "commits of such transactions whose outcome the client was told is unknown"
+            "grows: a queue was unavailable, and a client that repeats its sends may create duplicates";
     }
     also {}
     /// The AMQP metrics of one shard at a point in time.
@@ -125,15 +135,6 @@ reactor::metrics! {
         drain_timeouts: Counter => Amqp Summed "corelane_amqp10_drain_timeouts_total"
             "drains that ended before the queue had responded, which look like an empty receive to the client"
             "grows: a queue is unavailable, or a selector is searching a long backlog";
-        commits: Counter => Amqp Summed "corelane_amqp10_commits_total"
-            "AMQP 1.0 transactions that were committed"
-            "";
-        rollbacks: Counter => Amqp Summed "corelane_amqp10_rollbacks_total"
-            "AMQP 1.0 transactions that were rolled back"
-            "";
-        commits_in_doubt: Counter => Amqp Summed "corelane_amqp10_commits_in_doubt_total"
-            "commits that failed after a part of the transaction may have taken effect"
-            "grows: a queue was full or unavailable, and consumers may see duplicates";
     }
     also {}
     /// A point-in-time copy of [`Amqp10Metrics`].
@@ -169,6 +170,19 @@ pub fn spawn(messaging: &Rc<Messaging>) {
 }
 
 impl Registry {
+    /// Counts a transaction that has ended before [`commit`](crate::transaction::commit), which counts the others.
+    pub fn count_rollback(&self) {
+        self.counters.rollbacks.add(1);
+    }
+
+    pub(crate) fn count_commit(&self, result: &Result<(), CommitError>) {
+        match result {
+            Ok(()) => self.counters.commits.add(1),
+            Err(CommitError::RolledBack { .. }) => self.count_rollback(),
+            Err(CommitError::Unknown(_)) => self.counters.commits_in_doubt.add(1),
+        }
+    }
+
     /// Returns the AMQP metrics of this shard.
     pub fn amqp_metrics(&self) -> AmqpSnapshot {
         AmqpSnapshot::of(self)

@@ -44,7 +44,7 @@ pub const AMQP_1_0_PROTOCOL: &str = "AMQP 1-0";
 pub struct Registry {
     /// The share of STOMP clients in the connections and events.
     pub stomp: metrics::StompMetrics,
-    /// The links and transactions of AMQP 1.0 clients.
+    /// The connections and links of AMQP 1.0 clients.
     pub amqp10: metrics::Amqp10Metrics,
     /// This shard's part of the node's container IDs.
     containers: containers::Claims,

@@ -85,6 +85,16 @@ pub async fn commit(
     sends: &[(&Routes, &Message)],
     settlements: &[Settlements<'_>],
 ) -> Result<(), CommitError> {
+    let result = try_commit(publisher, sends, settlements).await;
+    publisher.messaging().stats.count_commit(&result);
+    result
+}
+
+async fn try_commit(
+    publisher: &Publisher,
+    sends: &[(&Routes, &Message)],
+    settlements: &[Settlements<'_>],
+) -> Result<(), CommitError> {
     let messaging = publisher.messaging();
     publisher.admit(sends).await?;
     let mut sources = BTreeMap::new();

@@ -125,6 +125,7 @@ impl Coordinator {
                     Request::Respond(outcome) => outcome,
                     Request::Commit(transaction) => Box::pin(self.commit(transaction)).await?,
                     Request::RollBack(transaction) => {
+                        self.link.peer().messaging.stats.count_rollback();
                         self.roll_back(transaction.work).await;
                         Outcome::Accepted
                     }
@@ -143,8 +144,9 @@ impl Coordinator {
 
     async fn commit(&self, mut transaction: Transaction) -> Result<Outcome> {
         let checked = self.check(&mut transaction).await;
-        let (work, stats) = (transaction.work, &self.link.peer().messaging.stats.amqp10);
+        let work = transaction.work;
         if let Err(cause) = checked {
+            self.link.peer().messaging.stats.count_rollback();
             self.roll_back(work).await;
             return Ok(self.rejection(format!("the transaction was rolled back: {cause}")));
         }
@@ -167,17 +169,10 @@ impl Coordinator {
                     self.outlet.count_sent(publication);
                     reactor::yield_if_needed().await;
                 }
-                stats.commits.add(1);
                 Ok(Outcome::Accepted)
             }
-            Err(error @ CommitError::RolledBack { .. }) => {
-                stats.rollbacks.add(1);
-                Ok(self.rejection(error.to_string()))
-            }
-            Err(error @ CommitError::Unknown(_)) => {
-                stats.commits_in_doubt.add(1);
-                Err(Failure::link(condition::INTERNAL_ERROR, error.to_string()))
-            }
+            Err(error @ CommitError::RolledBack { .. }) => Ok(self.rejection(error.to_string())),
+            Err(error @ CommitError::Unknown(_)) => Err(Failure::link(condition::INTERNAL_ERROR, error.to_string())),
         }
     }
 
@@ -227,7 +222,6 @@ impl Coordinator {
 
     /// Returns the deliveries of a transaction to their queues, or to their links if the client has not settled them.
     async fn roll_back(&self, work: Work) {
-        self.link.peer().messaging.stats.amqp10.rollbacks.add(1);
         for (deliveries, retired) in work.settlements {
             Box::pin(deliveries.roll_back(retired)).await;
         }

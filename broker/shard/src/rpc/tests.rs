@@ -212,6 +212,7 @@ fn reports_keep_their_format() {
         FallingBehind,
         DeadLetters,
         Symptom::DeadEnd,
+        Symptom::CommitWaiting,
     ];
     assert_variants!("symptom", symptoms);
 }

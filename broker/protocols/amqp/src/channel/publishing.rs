@@ -97,7 +97,10 @@ impl OpenChannel {
             // The message goes to the queues that it was routed to, if the client may still publish it.
             let checked =
                 publisher.route(&mut message.clone()).and_then(|_| publisher.check_queues(routes, message));
-            checked.map_err(|cause| CommitError::from(cause).to_exception())?;
+            if let Err(cause) = checked {
+                self.session.messaging.stats.count_rollback();
+                return Err(CommitError::from(cause).to_exception());
+            }
             yield_budget.step().await;
         }
         let sends: Vec<_> =
@@ -123,6 +126,7 @@ impl OpenChannel {
         for (tag, receipt, _) in self.take_transaction()?.settlements {
             self.outlet.add_unsettled(tag, receipt);
         }
+        self.session.messaging.stats.count_rollback();
         self.respond(TxRollbackOk {});
         Ok(())
     }

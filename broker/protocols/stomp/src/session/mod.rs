@@ -83,7 +83,7 @@ impl Session {
             Command::Unsubscribe => Box::pin(self.unsubscribe(frame)).await?,
             Command::Begin => self.begin(frame)?,
             Command::Commit => Box::pin(self.commit(frame)).await?,
-            Command::Abort => drop(self.take_transaction(frame)?),
+            Command::Abort => self.abort(frame)?,
             Command::Connect | Command::Stomp | Command::Disconnect => {
                 return Err(Failure::new("Illegal command", "the client is already connected"));
             }

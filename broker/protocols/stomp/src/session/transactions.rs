@@ -46,14 +46,8 @@ impl Session {
 
     pub(super) async fn commit(&mut self, frame: &Frame) -> Result {
         let mut work = self.take_transaction(frame)?;
-        self.flush().await?;
-        for Pending { message, routes, due_ms, .. } in &mut work.messages {
-            self.publisher.check_queues(routes, message).map_err(CommitError::from)?;
-            // The bindings and permissions may have changed since `SEND`.
-            *routes = self.route(message, *due_ms).await.map_err(Failure::rolled_back)?;
-            reactor::yield_if_needed().await;
-        }
-        let settlements = [(&*self.inbox, self.take_deliveries(&work.settlements).await?)];
+        let checked = self.check(&mut work).await.inspect_err(|_| self.outlet.messaging.stats.count_rollback());
+        let settlements = [(&*self.inbox, checked?)];
         let sends: Vec<_> = work.messages.iter().map(|it| (&it.routes, &it.message)).collect();
         transaction::commit(&self.publisher, &sends, &settlements).await?;
         for Pending { message, routes, receipt, .. } in &work.messages {
@@ -65,6 +59,24 @@ impl Session {
         let acknowledged = settlements[0].1.iter().filter(|(_, it)| *it == Settlement::Acknowledge);
         self.outlet.record(Event::Acknowledge, acknowledged.count() as u64);
         Ok(())
+    }
+
+    pub(super) fn abort(&mut self, frame: &Frame) -> Result {
+        self.take_transaction(frame)?;
+        self.outlet.messaging.stats.count_rollback();
+        Ok(())
+    }
+
+    /// Routes the messages of a transaction again, and returns its settlements.
+    async fn check(&mut self, work: &mut Transaction) -> Result<Vec<(Receipt, Settlement)>> {
+        self.flush().await?;
+        for Pending { message, routes, due_ms, .. } in &mut work.messages {
+            self.publisher.check_queues(routes, message).map_err(CommitError::from)?;
+            // The bindings and permissions may have changed since `SEND`.
+            *routes = self.route(message, *due_ms).await.map_err(Failure::rolled_back)?;
+            reactor::yield_if_needed().await;
+        }
+        self.take_deliveries(&work.settlements).await
     }
 
     /// Removes the deliveries that the `ACK` and `NACK` frames of a transaction cover.
@@ -87,7 +99,7 @@ impl Session {
     }
 
     /// Ends the transaction that a frame names.
-    pub(super) fn take_transaction(&mut self, frame: &Frame) -> Result<Transaction> {
+    fn take_transaction(&mut self, frame: &Frame) -> Result<Transaction> {
         let id = frame.required(HEADER)?;
         self.transactions.remove(id).ok_or_else(|| bad_transaction(id, "is not open"))
     }
