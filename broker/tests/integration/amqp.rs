@@ -11,6 +11,7 @@ mod partition_shares;
 mod queue_limit;
 mod silent_nodes;
 mod temporary_topics;
+mod transactions;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
@@ -37,7 +38,7 @@ struct Node {
     management_port: u16,
 }
 
-/// A connection with one channel in confirm mode.
+/// A connection with one channel, usually in confirm mode.
 struct Channel {
     stream: TcpStream,
     session: Session,
@@ -78,6 +79,13 @@ impl Node {
     }
 
     fn log_in_to(&self, vhost: &str, user: &str, password: &str) -> Result<Channel, u16> {
+        let mut channel = self.open_channel(vhost, user, password)?;
+        channel.call(ConfirmSelect::default())?;
+        Ok(channel)
+    }
+
+    /// Opens a channel that is in neither confirm mode nor transaction mode.
+    fn open_channel(&self, vhost: &str, user: &str, password: &str) -> Result<Channel, u16> {
         let session = Session::new(Options {
             user: user.to_owned(),
             password: password.to_owned(),
@@ -89,7 +97,6 @@ impl Node {
         let mut channel = Channel { stream: connect(self.amqp_port), session };
         channel.receive()?;
         channel.call(ChannelOpen::default())?;
-        channel.call(ConfirmSelect::default())?;
         Ok(channel)
     }
 
@@ -131,12 +138,17 @@ impl Node {
 impl Channel {
     /// Returns the next method, or the reply code with which the broker closes the channel or the connection.
     fn receive(&mut self) -> Result<Incoming, u16> {
+        match self.next_method() {
+            Incoming { method: Method::ChannelClose(close), .. } => Err(close.reply_code),
+            Incoming { method: Method::ConnectionClose(close), .. } => Err(close.reply_code),
+            incoming => Ok(incoming),
+        }
+    }
+
+    fn next_method(&mut self) -> Incoming {
         loop {
-            match self.session.receive().unwrap() {
-                Some(Incoming { method: Method::ChannelClose(close), .. }) => return Err(close.reply_code),
-                Some(Incoming { method: Method::ConnectionClose(close), .. }) => return Err(close.reply_code),
-                Some(incoming) => return Ok(incoming),
-                None => {}
+            if let Some(incoming) = self.session.receive().unwrap() {
+                return incoming;
             }
             self.stream.write_all(&self.session.take_output()).unwrap();
             let mut buffer = [0; 16 << 10];
