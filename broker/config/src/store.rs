@@ -103,8 +103,8 @@ settings! {
         "storage.segment.writes" => segment_writes: SegmentWritesSetting = Some("auto"),
             check: Check::OneOf(SegmentWritesSetting::WORDS);
         /// Whether the broker may initialize an empty log.dirs as a new data directory. An unmounted disk
-        /// also looks empty. By default it may, unless it is a systemd service that has used the directory
-        /// before. Elsewhere, set this to false once the broker has data.
+        /// also looks empty. By default it may, unless /etc/fstab places the directory on a disk that is not
+        /// mounted, or the same systemd service, container or pod has used it before.
         "storage.new" => allow_new_data_dir: Option<bool> = None;
         /// Whether retention and compaction delete records. If false, all records are kept regardless of
         /// topic settings, even when the disk is full. Intended for a broker that runs on a restored backup.
