@@ -53,7 +53,12 @@ pub fn parking_topic(topic: &str) -> String {
 ///
 /// If the group ID has to be changed or shortened, or the name `collides` with that of another topic, the name ends in the
 /// ID's hash, so that groups do not share a topic.
-pub fn dead_letter_topic(group: &str, namespace: &str, prefix: &str, collides: impl Fn(&str) -> bool) -> String {
+pub fn dead_letter_topic(
+    group: &str,
+    namespace: &str,
+    prefix: &str,
+    collides: impl Fn(&str) -> bool,
+) -> String {
     let prefix = if prefix.is_empty() { "dlq." } else { prefix };
     let name = format!("{namespace}{prefix}{}", group.strip_prefix(namespace).unwrap_or(group));
     if check(&name).is_ok() && !collides(&name) {

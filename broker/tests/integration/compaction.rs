@@ -80,7 +80,11 @@ fn table(records: &[Record]) -> BTreeMap<&Vec<u8>, &Record> {
 fn enabling_compaction_compacts_topic_and_rejects_null_keys() {
     // With `record.validation=header`, the broker normally does not parse records. A compacted topic must
     // reject null keys regardless.
-    let broker = Broker::spawn(&["log.cleaner.backoff.ms=20", "record.validation=header", "delay.headers.ignore=true"]);
+    let broker = Broker::spawn(&[
+        "log.cleaner.backoff.ms=20",
+        "record.validation=header",
+        "delay.headers.ignore=true",
+    ]);
     let conflict = [("min.compaction.lag.ms", "2"), ("max.compaction.lag.ms", "1")];
     assert_eq!(create(&broker, &conflict), Err(RDKafkaErrorCode::InvalidConfig));
     // Omit `cleanup.policy=compact`, the first setting, so that the topic still accepts a null key.

@@ -81,7 +81,9 @@ pub(crate) fn check(
         if adds_queues { check_queue_share(image, config, holder, held) } else { Ok(()) }
     };
     for change in changes {
-        let (TopicChange::Created(topic) | TopicChange::Changed { after: topic, .. }) = change else { continue };
+        let (TopicChange::Created(topic) | TopicChange::Changed { after: topic, .. }) = change else {
+            continue;
+        };
         let namespaces = || image.namespaces().containing(&topic.name);
         if topic.creator != creator
             || namespaces().any(|namespace| namespace.settings.quota(NamespaceQuota::Partitions).is_some())

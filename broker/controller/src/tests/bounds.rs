@@ -244,8 +244,11 @@ fn automatic_creation_leaves_half_of_the_partition_limit() {
 #[test]
 fn topics_that_the_broker_creates_for_a_user_count_towards_its_share() {
     let dir = tempfile::tempdir().unwrap();
-    let control =
-        start(dir.path(), 1, &[("shard.partitions.max", "12"), ("authorizer.class.name", "StandardAuthorizer")]);
+    let control = start(
+        dir.path(),
+        1,
+        &[("shard.partitions.max", "12"), ("authorizer.class.name", "StandardAuthorizer")],
+    );
     let fill = |user: &str| {
         let session = Session { principal: Principal::User(user.into()), ..Session::INTERNAL };
         let retries = |group| CreateForClient(topic(&format!("{user}{group}.RETRY"), 1, 1), session.clone());

@@ -55,7 +55,9 @@ impl<T> GroupCoordinator<T> {
             (None, Some(_)) => {
                 self.consumer_groups.get(id).map(|group| group.topics_among(selection)).unwrap_or_default()
             }
-            (None, None) => self.groups.get(id).map(|group| group.topics_among(selection)).unwrap_or_default(),
+            (None, None) => {
+                self.groups.get(id).map(|group| group.topics_among(selection)).unwrap_or_default()
+            }
         };
         topics.sort_unstable();
         topics.dedup();

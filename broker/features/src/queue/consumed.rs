@@ -209,6 +209,8 @@ impl Owner {
         let response = rpc::call_leader(context, first, QueueRequest::Groups(first.into())).await;
         let Some(QueueResponse::Groups(Some(groups))) = response else { return false };
         let skips_pop = context.shard.with_image(|image| RETENTION_QUERIES.is_open(image));
-        groups.iter().all(|group| self.queue(group).is_some() || (skips_pop && group.starts_with(POP_QUEUE_PREFIX)))
+        groups
+            .iter()
+            .all(|group| self.queue(group).is_some() || (skips_pop && group.starts_with(POP_QUEUE_PREFIX)))
     }
 }

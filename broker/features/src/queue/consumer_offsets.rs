@@ -161,7 +161,8 @@ async fn serve(Caller { context, .. }: Caller, FindGroups(queries): FindGroups) 
         let searched = runtime.with_coordinator(|groups, _| {
             for ((query, topic), slowest) in queries.iter().zip(&topics).zip(&mut slowest) {
                 let readers = groups.offsets_in(topic, query.index).filter_map(|(group, value)| {
-                    let has_queue = value.is_some_and(|value| value.metadata.starts_with(POP_METADATA_PREFIX));
+                    let has_queue =
+                        value.is_some_and(|value| value.metadata.starts_with(POP_METADATA_PREFIX));
                     // The position of a redrive stays for good.
                     let is_wanted = !has_queue
                         && !group.ends_with(REDRIVE_GROUP_SUFFIX)

@@ -262,7 +262,11 @@ async fn build_batch(
         let source = image.topic_by_id(&queue.partition.id.topic).ok_or(TransferError::Closed)?;
         let target = image.topic_by_id(&Uuid(transfer.topic));
         let target_name = target.map(|target| target.name.clone());
-        (source.name.clone(), target_name, target.map_or(0, |target| target.config.max_message_bytes as usize))
+        (
+            source.name.clone(),
+            target_name,
+            target.map_or(0, |target| target.config.max_message_bytes as usize),
+        )
     };
     let producer = Producer { id: transfer.producer_id, epoch: transfer.producer_epoch, base_sequence: 0 };
     let mut builder = BatchBuilder::new(Codec::None).producer(producer);

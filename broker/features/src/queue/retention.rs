@@ -135,10 +135,14 @@ async fn has_queues(context: &Rc<Context>, partition: PartitionId) -> Option<boo
         return Some(true);
     }
     // Consecutive partitions have different coordinators.
-    let count =
-        image.topic_by_id(&partition.topic)?.partitions.len().min(image.share_state_topic()?.partitions.len());
+    let count = image
+        .topic_by_id(&partition.topic)?
+        .partitions
+        .len()
+        .min(image.share_state_topic()?.partitions.len());
     drop(image);
-    let all = (0..count as i32).filter_map(|index| find_coordinator(context, PartitionId { index, ..partition }));
+    let all =
+        (0..count as i32).filter_map(|index| find_coordinator(context, PartitionId { index, ..partition }));
     let coordinators: Vec<_> = std::iter::once(own).chain(all.filter(|other| *other != own)).collect();
     let leaders: BTreeSet<_> =
         coordinators.iter().filter_map(|coordinator| Some(coordinator.leader(context)?.address)).collect();

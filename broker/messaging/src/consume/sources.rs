@@ -30,16 +30,20 @@ impl Inbox {
                 return Err(rejection("a received message has already returned to its queue"));
             }
             let (Receipt { subscription, offset }, topology) = (receipt, messaging.topology());
-            let part = self.channel.state.borrow().subscriptions.get(&subscription).map(|it| it.attachment.part);
+            let part =
+                self.channel.state.borrow().subscriptions.get(&subscription).map(|it| it.attachment.part);
             let Some(part) = part.filter(|part| topology.is_resumable(*part)) else { continue };
             let queue = topology.queue_by_id(&Uuid(part.queue));
             if settlement == Settlement::Reject && queue.is_some_and(|queue| queue.settings.keeps_rejected) {
                 continue;
             }
             let gateway = messaging.context.address();
-            let runs = &mut sources.entry(part).or_insert_with(|| SettledBy { gateway, runs: Vec::new() }).runs;
+            let runs =
+                &mut sources.entry(part).or_insert_with(|| SettledBy { gateway, runs: Vec::new() }).runs;
             match runs.last_mut() {
-                Some((id, last)) if (*id, last.offsets.end, last.settlement) == (subscription, offset, settlement) => {
+                Some((id, last))
+                    if (*id, last.offsets.end, last.settlement) == (subscription, offset, settlement) =>
+                {
                     last.offsets.end += 1;
                 }
                 _ => runs.push((subscription, Settled { offsets: offset..offset + 1, settlement })),

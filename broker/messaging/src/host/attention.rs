@@ -126,7 +126,8 @@ impl<'a> Pass<'a> {
         let waiting_ms = host.intents.waiting_times().into_iter().map(|time| time.as_millis() as i64);
         for since_ms in waiting_ms.filter(|ms| *ms >= self.after_ms).map(|ms| self.now_ms - ms) {
             self.report.add_finding(Finding {
-                detail: "the node's log names the queue that is unavailable or rejects the messages".to_owned(),
+                detail: "the node's log names the queue that is unavailable or rejects the messages"
+                    .to_owned(),
                 command: ["cluster", "status"].map(str::to_owned).into(),
                 ..Finding::new(Symptom::CommitWaiting, subject_of(queue), "", since_ms, 1)
             });

@@ -27,7 +27,9 @@ impl Publisher {
             QueueStorage::Temporary { .. } => None,
         };
         let is_any_checked = routes.queues().any(|queue| is_checked(queue).is_some());
-        let Some(header) = is_any_checked.then(|| find_unhonored(message)).flatten() else { return Ok(routes) };
+        let Some(header) = is_any_checked.then(|| find_unhonored(message)).flatten() else {
+            return Ok(routes);
+        };
         let rejecting = |queue: &QueueDefinition| {
             is_checked(queue).filter(|topic| !topology.image.ignores_delay_headers(topic))
         };
@@ -49,7 +51,8 @@ impl Publisher {
 /// ended.
 fn find_unhonored(message: &Message) -> Option<&[u8]> {
     let is_due = |name: &[u8], value: &ValueView<'_>| {
-        let has_ended = |text: &[u8]| parse_delay(name, text, reactor::wall_clock_ms()).is_ok_and(|ms| ms <= 0);
+        let has_ended =
+            |text: &[u8]| parse_delay(name, text, reactor::wall_clock_ms()).is_ok_and(|ms| ms <= 0);
         match value {
             _ if name == DELAY.as_bytes() => message.check_delay().is_ok() && message.delay_ms().is_none(),
             ValueView::Scalar(Value::Void) => true,

@@ -172,7 +172,9 @@ impl Coordinator {
                 Ok(Outcome::Accepted)
             }
             Err(error @ CommitError::RolledBack { .. }) => Ok(self.rejection(error.to_string())),
-            Err(error @ CommitError::Unknown(_)) => Err(Failure::link(condition::INTERNAL_ERROR, error.to_string())),
+            Err(error @ CommitError::Unknown(_)) => {
+                Err(Failure::link(condition::INTERNAL_ERROR, error.to_string()))
+            }
         }
     }
 

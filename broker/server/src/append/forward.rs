@@ -36,7 +36,9 @@ use super::local::APPEND_TIMEOUT;
 use super::{AppendRequest, AppendSuccess, Slot, Staging, TopicSlots};
 use crate::context::Context;
 use crate::join::join_all;
-use crate::limits::{FORWARD_RETRY_DELAY, FORWARD_TIMEOUT_MARGIN, FORWARD_TIMEOUT_MAX, FORWARDS_IN_FLIGHT_MAX};
+use crate::limits::{
+    FORWARD_RETRY_DELAY, FORWARD_TIMEOUT_MARGIN, FORWARD_TIMEOUT_MAX, FORWARDS_IN_FLIGHT_MAX,
+};
 use crate::peer::Caller;
 use crate::route::{Reach, RoutingError};
 use crate::rpc::{self, HasLeader as _};
@@ -146,8 +148,9 @@ impl Forwards {
         let timeout = request.forwarding.as_ref().map_or(Duration::ZERO, |forwarding| forwarding.timeout);
         let deadline = Deadline::new(context, timeout);
         for chunk in batches.chunks(FORWARDS_IN_FLIGHT_MAX).take_while(|_| !deadline.has_passed(context)) {
-            let calls =
-                chunk.iter().map(|batch| deadline.limit(context, batch.forward(context, client_key, request)));
+            let calls = chunk
+                .iter()
+                .map(|batch| deadline.limit(context, batch.forward(context, client_key, request)));
             for (batch, result) in chunk.iter().zip(join_all(calls).await) {
                 if let Some(slot) = result {
                     topics[batch.position.0].slots[batch.position.1].1 = slot;

@@ -52,7 +52,8 @@ pub async fn run(
     let transaction =
         TxnContext { transactional_id: id.to_owned(), producer, protocol, client_key: client_key.to_bits() };
     let request = CoordinatorRequest { transaction, change };
-    let result = Deadline::new(context, KAFKAJS_REQUEST_TIMEOUT).limit(context, send(context, &request)).await;
+    let result =
+        Deadline::new(context, KAFKAJS_REQUEST_TIMEOUT).limit(context, send(context, &request)).await;
     Some(result?.map(|()| producer))
 }
 

@@ -66,7 +66,8 @@ fn mqtt_string(text: &str) -> Vec<u8> {
 fn connect_with_mqtt_5(node: &Node) -> Device {
     let mut device = Device { stream: connect(node.mqtt_port), input: BytesMut::new() };
     let guest = mqtt_string("guest");
-    let parts: [&[u8]; 5] = [&mqtt_string("MQTT"), &[5, 0xC2, 0, 0, 0], &mqtt_string("meter"), &guest, &guest];
+    let parts: [&[u8]; 5] =
+        [&mqtt_string("MQTT"), &[5, 0xC2, 0, 0, 0], &mqtt_string("meter"), &guest, &guest];
     assert_eq!(device.call(&Packet::new(CONNECT, &parts)).body[1], 0);
     device
 }
@@ -76,7 +77,10 @@ fn with_property(flags: u8, topic: &str, property: &str) -> Packet {
     let (name, value) = property.split_once('=').unwrap();
     let encoded = [vec![0x26], mqtt_string(name), mqtt_string(value)].concat();
     let id: &[u8] = if flags == QOS_1 { &[0, 1] } else { &[] };
-    Packet::new(PUBLISH | flags, &[&mqtt_string(topic), id, &[encoded.len() as u8], &encoded, property.as_bytes()])
+    Packet::new(
+        PUBLISH | flags,
+        &[&mqtt_string(topic), id, &[encoded.len() as u8], &encoded, property.as_bytes()],
+    )
 }
 
 /// Publishes at QoS 1, and returns whether the broker accepts the message.
@@ -96,9 +100,11 @@ fn mqtt_message_that_must_wait_reaches_no_topic_or_queue_early() {
     channel.declare("reader", Table::default().with("x-source", "readings")).unwrap();
     cli.ok("amqp bind amq.topic jobs --key jobs");
     let mut device = connect_with_mqtt_5(&node);
-    let early = ["x-delay=3600000", "x-delay=soon", "x-delay-level=18", "x-deliver-at=99999999999999", "x-half=g"];
+    let early =
+        ["x-delay=3600000", "x-delay=soon", "x-delay-level=18", "x-deliver-at=99999999999999", "x-half=g"];
     for (topic, queue) in [("meters", "reader"), ("jobs", "jobs")] {
-        let mut next_body = || testkit::retry(testkit::LONG_TIMEOUT, || channel.get(queue).ok_or(())).unwrap();
+        let mut next_body =
+            || testkit::retry(testkit::LONG_TIMEOUT, || channel.get(queue).ok_or(())).unwrap();
         for property in early {
             assert!(!accepts(&mut device, topic, property), "{property} to {topic}");
             device.stream.write_all(&with_property(0, topic, property).encode()).unwrap();

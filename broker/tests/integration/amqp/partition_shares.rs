@@ -6,7 +6,8 @@ use super::*;
 
 /// Creates topics with one partition until a share stops that, and returns their number.
 fn fill(cli: &Cli, prefix: &str, holder: &str) -> usize {
-    let rejected = |number| Some((number, cli.attempt(&format!("topic create {prefix}{number} -p 1")).err()?));
+    let rejected =
+        |number| Some((number, cli.attempt(&format!("topic create {prefix}{number} -p 1")).err()?));
     let (count, error) = (0..).find_map(rejected).unwrap();
     assert!(error.contains(holder) && error.contains("as many as remain free"), "{error}");
     count

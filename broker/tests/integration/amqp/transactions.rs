@@ -45,7 +45,8 @@ impl Worker {
     fn send_with(&mut self, exchange: &str, key: &str, headers: &Table, body: &[u8]) {
         let (headers, mut encoded) = (headers.to_bytes(), Vec::new());
         Properties { headers: Some(&headers), ..Default::default() }.encode(&mut encoded);
-        let method = BasicPublish { exchange: exchange.into(), routing_key: key.into(), ..Default::default() };
+        let method =
+            BasicPublish { exchange: exchange.into(), routing_key: key.into(), ..Default::default() };
         self.0.session.publish(method, &encoded, body);
     }
 
@@ -67,7 +68,8 @@ impl Worker {
     #[track_caller]
     fn assert_rolls_back(mut self, code: u16, cause: &str) {
         let error = self.commit().unwrap_err();
-        let is_rollback = error.starts_with(&code.to_string()) && error.contains("the transaction was rolled back");
+        let is_rollback =
+            error.starts_with(&code.to_string()) && error.contains("the transaction was rolled back");
         assert!(is_rollback && error.contains(cause), "{error}");
     }
 }
@@ -116,7 +118,8 @@ fn limited_to(messages: i64) -> Table {
 fn await_counts(node: &Node, commits: u32, rollbacks: u32) {
     let count = |name| metrics::sum(&node.broker, name) as u32;
     eventually("the transactions are counted", || {
-        ["corelane_amqp10_commits_total", "corelane_amqp10_rollbacks_total"].map(count) == [commits, rollbacks]
+        ["corelane_amqp10_commits_total", "corelane_amqp10_rollbacks_total"].map(count)
+            == [commits, rollbacks]
     });
 }
 
@@ -145,7 +148,10 @@ fn full_deleted_or_oversized_target_changes_nothing() {
     worker.commit().unwrap();
     worker.send("out", b"withdrawn");
     worker.0.call(TxRollback {}).unwrap();
-    assert_eq!(["in", "out", "full"].map(|queue| drain(&mut channel, queue).concat()), ["", "payment", "second"]);
+    assert_eq!(
+        ["in", "out", "full"].map(|queue| drain(&mut channel, queue).concat()),
+        ["", "payment", "second"]
+    );
     await_counts(&node, 1, 4);
 }
 
@@ -229,7 +235,10 @@ fn two_sources_are_settled_together_or_not_at_all() {
     node.broker.kill();
     node.broker.restart();
     let mut channel = node.guest();
-    assert_eq!(["in", "second", "out"].map(|queue| drain(&mut channel, queue).join(" ")), ["", "", "payment shipment"]);
+    assert_eq!(
+        ["in", "second", "out"].map(|queue| drain(&mut channel, queue).join(" ")),
+        ["", "", "payment shipment"]
+    );
 }
 
 #[test]
@@ -261,14 +270,25 @@ fn commit_reaches_streams_topics_and_delayed_exchanges() {
     worker.send_with("", "latest-reader", &group("key"), b"value");
     worker.send_with("amq.fanout", "", &Table::default(), b"news");
     for (queue, delay_ms) in [("tomorrow", 86_400_000), ("soon", 100)] {
-        worker.send_with("later", queue, &Table::default().with("x-delay", Field::Long(delay_ms)), b"reminder");
+        worker.send_with(
+            "later",
+            queue,
+            &Table::default().with("x-delay", Field::Long(delay_ms)),
+            b"reminder",
+        );
     }
     worker.commit().unwrap();
     let records = cli.json_lines("consume events --from beginning --exit");
     assert_eq!(records.len(), 12);
-    assert!((0..3).all(|partition| records.iter().any(|record| record["partition"] == partition)), "{records:?}");
+    assert!(
+        (0..3).all(|partition| records.iter().any(|record| record["partition"] == partition)),
+        "{records:?}"
+    );
     assert_eq!(drain(&mut channel, "latest-reader"), ["value"]);
-    assert_eq!((drain(&mut channel, "out").concat(), length(&mut channel, "history")), ("news".to_owned(), 1));
+    assert_eq!(
+        (drain(&mut channel, "out").concat(), length(&mut channel, "history")),
+        ("news".to_owned(), 1)
+    );
     eventually("the short delay ends", || channel.get("soon").is_some());
     assert_eq!([length(&mut channel, "tomorrow"), length(&mut channel, "in")], [0, 0]);
 }
@@ -276,7 +296,8 @@ fn commit_reaches_streams_topics_and_delayed_exchanges() {
 #[test]
 fn rejected_message_becomes_a_dead_letter_only_with_the_commit() {
     let (node, mut channel) = start(&[]);
-    let arguments = Table::default().with("x-dead-letter-exchange", "").with("x-dead-letter-routing-key", "dead");
+    let arguments =
+        Table::default().with("x-dead-letter-exchange", "").with("x-dead-letter-routing-key", "dead");
     channel.declare("jobs", arguments).unwrap();
     channel.declare("dead", Table::default()).unwrap();
     channel.declare("full", limited_to(0)).unwrap();
@@ -293,7 +314,10 @@ fn rejected_message_becomes_a_dead_letter_only_with_the_commit() {
     assert_eq!(length(&mut channel, "dead"), 0);
     reject("out").commit().unwrap();
     eventually("the dead letter arrives", || length(&mut channel, "dead") == 1);
-    assert_eq!(["jobs", "dead", "out"].map(|queue| drain(&mut channel, queue).concat()), ["", "poison", "report"]);
+    assert_eq!(
+        ["jobs", "dead", "out"].map(|queue| drain(&mut channel, queue).concat()),
+        ["", "poison", "report"]
+    );
 }
 
 #[test]
@@ -306,7 +330,8 @@ fn stomp_commit_keeps_groups_and_duplicate_ids() {
             format!("SEND\ndestination:/amq/queue/{queue}\ntransaction:t\n{header}\n\n{body}\0")
         };
         let sends: String = sends.iter().map(send).collect();
-        let frames = format!("{CONNECT_FRAME}BEGIN\ntransaction:t\n\n\0{sends}{end}\ntransaction:t\nreceipt:1\n\n\0");
+        let frames =
+            format!("{CONNECT_FRAME}BEGIN\ntransaction:t\n\n\0{sends}{end}\ntransaction:t\nreceipt:1\n\n\0");
         node.stomp(&frames, 2).remove(1)
     };
     let (first, second) = (("out", "_AMQ_DUPL_ID:1", "first"), ("out", "_AMQ_DUPL_ID:2", "second"));
@@ -464,13 +489,15 @@ fn backup_contains_each_transaction_whole_or_not_at_all() {
         for pair in [["a", "b"], ["b", "c"], ["c", "d"], ["d", "a"]] {
             scope.spawn(move || swap(pair));
         }
-        let running = testkit::retry(LONG_TIMEOUT, || (commits.load(Ordering::Relaxed) > 20).then_some(()).ok_or(()));
+        let running =
+            testkit::retry(LONG_TIMEOUT, || (commits.load(Ordering::Relaxed) > 20).then_some(()).ok_or(()));
         let backups = [(); 3].map(|()| node.broker.cli().attempt("backup create --cluster"));
         is_done.store(true, Ordering::Relaxed);
         running.map(|()| backups)
     });
     drop(node);
-    let expected: Vec<_> = queues.iter().flat_map(|queue| (0..8).map(move |coin| format!("{queue}{coin}"))).collect();
+    let expected: Vec<_> =
+        queues.iter().flat_map(|queue| (0..8).map(move |coin| format!("{queue}{coin}"))).collect();
     for (id, backup) in (1..).zip(backups.unwrap()) {
         backup.unwrap();
         let own = Bucket::new();

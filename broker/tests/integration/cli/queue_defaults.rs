@@ -159,7 +159,9 @@ fn failed_creation_stores_no_settings() {
     let broker = Broker::start();
     let cli = broker.cli();
     cli.ok("topic create orders dlq.a.b");
-    assert!(cli.fails("queue create billing --topic orders --dead-letter-topic dlq.a_b").contains("collides"));
+    assert!(
+        cli.fails("queue create billing --topic orders --dead-letter-topic dlq.a_b").contains("collides")
+    );
     assert!(cli.fails("config get --group billing").contains("does not exist"));
 }
 

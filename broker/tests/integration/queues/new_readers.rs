@@ -47,7 +47,10 @@ fn accept_first(group: &ShareGroup, partition: i32) {
     let mut consumer = group.consumer_at(&group.leader(partition), "member");
     consumer.request.topics[0].partitions.retain(|it| it.partition_index == partition);
     assert_eq!(consumer.poll().len(), 1);
-    assert_eq!(consumer.acknowledge_batches(partition, vec![batch(0..=0, &[ACCEPT])], false), ErrorCode::None);
+    assert_eq!(
+        consumer.acknowledge_batches(partition, vec![batch(0..=0, &[ACCEPT])], false),
+        ErrorCode::None
+    );
 }
 
 /// Pops from one partition, and returns the response code.

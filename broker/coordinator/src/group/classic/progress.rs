@@ -38,7 +38,9 @@ impl<T> ClassicGroup<T> {
         if self.members.is_empty() || !self.uses_consumer_protocol() {
             return Vec::new();
         }
-        if let Some(topics) = self.subscribed.as_ref().filter(|_| self.state != GroupState::PreparingRebalance) {
+        if let Some(topics) =
+            self.subscribed.as_ref().filter(|_| self.state != GroupState::PreparingRebalance)
+        {
             return selection.within(topics);
         }
         let protocols = self.members.values().filter_map(|member| member.params.protocols.first());

@@ -31,7 +31,8 @@ impl IntentStore for LogStore {
         let bytes = self.share.machine().intent_bytes();
         bytes < INTENTS_BYTES_MIN || {
             let node = self.features.queues.memory().fill();
-            bytes < self.context.config.queue.bytes_max as usize / INTENTS_SHARE && node.used < node.limit / 4 * 3
+            bytes < self.context.config.queue.bytes_max as usize / INTENTS_SHARE
+                && node.used < node.limit / 4 * 3
         }
     }
 
@@ -39,7 +40,8 @@ impl IntentStore for LogStore {
         let (machine, holders) = (self.share.machine(), self.holders.borrow());
         let count = |offsets: Range<i64>| offsets.end - offsets.start;
         holders.get(&holder).is_some_and(|name| {
-            machine.held_ranges(name, offsets.clone()).map(|(held, _)| count(held)).sum::<i64>() == count(offsets)
+            machine.held_ranges(name, offsets.clone()).map(|(held, _)| count(held)).sum::<i64>()
+                == count(offsets)
         })
     }
 
@@ -58,7 +60,8 @@ impl IntentStore for LogStore {
             drop(chunk);
             let batch = builder.build().map_err(|_| ErrorCode::MessageTooLarge)?;
             let partition = self.share.partition();
-            let appended = append::append_to_partition(&self.context, partition, batch, ClientKey::UNKNOWN, false);
+            let appended =
+                append::append_to_partition(&self.context, partition, batch, ClientKey::UNKNOWN, false);
             Ok(appended.await?.base_offset.0)
         })
     }

@@ -46,7 +46,8 @@ impl Session {
 
     pub(super) async fn commit(&mut self, frame: &Frame) -> Result {
         let mut work = self.take_transaction(frame)?;
-        let checked = self.check(&mut work).await.inspect_err(|_| self.outlet.messaging.stats.count_rollback());
+        let checked =
+            self.check(&mut work).await.inspect_err(|_| self.outlet.messaging.stats.count_rollback());
         let settlements = [(&*self.inbox, checked?)];
         let sends: Vec<_> = work.messages.iter().map(|it| (&it.routes, &it.message)).collect();
         transaction::commit(&self.publisher, &sends, &settlements).await?;

@@ -18,7 +18,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use siphasher::sip::SipHasher13;
 
-use crate::limits::{SUMMARY_ADDITIONS_MAX, SUMMARY_FINGERPRINTS_MAX, SUMMARY_PATTERNS_MAX, SUMMARY_WILDCARDS_MAX};
+use crate::limits::{
+    SUMMARY_ADDITIONS_MAX, SUMMARY_FINGERPRINTS_MAX, SUMMARY_PATTERNS_MAX, SUMMARY_WILDCARDS_MAX,
+};
 
 /// The length of a pattern: the virtual host, up to eight levels, and [`END`] or [`REST`].
 const WORDS: usize = 10;

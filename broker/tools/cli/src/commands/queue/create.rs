@@ -151,7 +151,8 @@ fn create_share_group(
         lift_backlog_limit(&mut router.cluster, id)?;
     }
     if let Some(name) = missing_topic {
-        let created = create_dead_letter_topic(&mut router.cluster, name, false).inspect_err(explain_default)?;
+        let created =
+            create_dead_letter_topic(&mut router.cluster, name, false).inspect_err(explain_default)?;
         output::print_message(&created)?;
     }
     create_queues(&mut router, id, starts)
