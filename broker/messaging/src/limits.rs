@@ -171,6 +171,8 @@ pub(crate) const INTENTS_SHARE: usize = 16;
 pub(crate) const INTENTS_BYTES_MIN: usize = 64 << 10;
 /// The delay before the MQTT copies of a transaction are sent again, which repeats them for some subscribers.
 pub(crate) const UNQUEUED_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// How long a chunk stays in memory while its MQTT copies or direct replies have to wait.
+pub(crate) const UNQUEUED_WAIT_MAX: Duration = Duration::from_millis(100);
 
 // Consuming.
 

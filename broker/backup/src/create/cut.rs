@@ -174,8 +174,9 @@ pub(crate) async fn defer_commits(context: &Context) -> Result<Deferring> {
         .await
         .unwrap_or(Err(ErrorCode::RequestTimedOut))
         .map_err(|code| failed(format!("A transaction coordinator cannot complete its commits: {code}")))?;
+    // This must fail before the driver gives up, which would hide the cause.
     if let Some(messaging) = context.services.get::<Messaging>()
-        && reactor::timeout(limit, wait_for_commits(&messaging)).await.ok() != Some(true)
+        && reactor::timeout(limit / 4 * 3, wait_for_commits(&messaging)).await.ok() != Some(true)
     {
         return Err(failed(
             "A queue cannot complete the commits of its transactions. See `corelane status`.",

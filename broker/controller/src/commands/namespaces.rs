@@ -7,6 +7,7 @@ use broker_config::authorizer::USER_PREFIX;
 use broker_config::topic_config::selects_memory;
 use broker_metadata::image::{MetadataImage, TopicChange};
 use broker_metadata::limits::NAMESPACE_STEM_BYTES_MAX;
+use broker_metadata::messaging::exchange::SYSTEM_DELAYS;
 use broker_metadata::messaging::vhost::{DEFAULT_VHOST, Permission, Vhost};
 use broker_metadata::namespaces::role::{Role, is_grant};
 use broker_metadata::namespaces::{
@@ -127,7 +128,9 @@ pub(crate) fn check_quotas(
     records: &[Record],
     changes: &[TopicChange],
 ) -> Result<(), CommandError> {
-    if image.namespaces().is_empty() {
+    // A virtual host has one such exchange, which its commits need however full the namespace is.
+    let is_system_delays = |record: &Record| matches!(record, Record::Messaging(it) if matches!(&**it, MessagingRecord::Exchange(it) if it.name == SYSTEM_DELAYS));
+    if image.namespaces().is_empty() || (changes.len() == 1 && records.last().is_some_and(is_system_delays)) {
         return Ok(());
     }
     let topics = changes.iter().filter_map(|change| match change {

@@ -7,6 +7,8 @@ use broker_metrics::attention::{Backlog, Finding, Growth, Report, Subject, Subje
 use broker_metrics::protocols::ClientProtocol;
 use wire::amqp::table::ValueView;
 
+use wire::kafka::Uuid;
+
 use super::queue::{Host, State};
 use crate::consume::protocol::Identity;
 use crate::limits::NEAR_LIMIT_PERCENT;
@@ -123,14 +125,22 @@ impl<'a> Pass<'a> {
 
     /// Adds the commits that a host has not been able to carry out. Intents exist only once all nodes know the symptom.
     fn add_commits(&mut self, host: &Host, queue: &QueueDefinition) {
-        let waiting_ms = host.intents.waiting_times().into_iter().map(|time| time.as_millis() as i64);
-        for since_ms in waiting_ms.filter(|ms| *ms >= self.after_ms).map(|ms| self.now_ms - ms) {
-            self.report.add_finding(Finding {
-                detail: "the node's log names the queue that is unavailable or rejects the messages"
-                    .to_owned(),
-                command: ["cluster", "status"].map(str::to_owned).into(),
-                ..Finding::new(Symptom::CommitWaiting, subject_of(queue), "", since_ms, 1)
-            });
+        let topology = self.messaging.topology();
+        for (time, obstacle) in host.intents.waiting() {
+            let waiting_ms = time.as_millis() as i64;
+            if waiting_ms < self.after_ms {
+                continue;
+            }
+            let blamed =
+                obstacle.and_then(|it| Some((topology.queue_by_id(&Uuid(it.part.queue))?, it.cause)));
+            let (subject, detail) = match blamed {
+                Some((queue, cause)) => (subject_of(queue), cause.to_string()),
+                None => {
+                    (subject_of(queue), "its share coordinator or an MQTT session is unavailable".to_owned())
+                }
+            };
+            let finding = Finding::new(Symptom::CommitWaiting, subject, "", self.now_ms - waiting_ms, 1);
+            self.report.add_finding(Finding { detail, ..finding });
         }
     }
 

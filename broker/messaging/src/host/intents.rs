@@ -22,7 +22,7 @@ use reactor::Instant;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::ClientKey;
 use reactor::sync::Notify;
-use tracing::error;
+use tracing::{error, warn};
 use wire::amqp::Table;
 use wire::kafka::Uuid;
 
@@ -35,7 +35,7 @@ use crate::limits::{
     COMMIT_CLEANUP_TIMEOUT, COMMIT_TIMEOUT, ENDED_INTENT_LIFETIME, PREPARED_TIMEOUT, STAGING_TIMEOUT,
 };
 use crate::publish::receiver::{self, Append};
-use crate::publish::sends::Sends;
+use crate::publish::sends::{Obstacle, Sends};
 use crate::store::{HolderId, Recoverable, Settlement, Store, StoreError, append, rejects_publishes};
 use crate::topology::QueuePart;
 use crate::transaction::protocol::{
@@ -54,6 +54,8 @@ struct Entry {
     intent: Rc<Intent>,
     /// When the intent was set or loaded, or has last staged a chunk.
     since: Instant,
+    obstacle: Option<Obstacle>,
+    is_logged: bool,
     /// Notified when the intent is replaced, or the host closes.
     changed: Rc<Notify>,
 }
@@ -154,11 +156,11 @@ impl Intents {
         self.find(|phase| !matches!(phase, Phase::Ended { .. })).is_some()
     }
 
-    /// Returns how long each committed intent has been waiting for its targets and sources on this host.
-    pub(super) fn waiting_times(&self) -> Vec<Duration> {
+    /// Returns how long each committed intent has been waiting on this host, and the queue that has last failed it.
+    pub(super) fn waiting(&self) -> Vec<(Duration, Option<Obstacle>)> {
         let entries = self.entries.borrow();
         let committed = entries.values().filter(|entry| matches!(entry.intent.phase, Phase::Committed(_)));
-        committed.map(|entry| entry.since.elapsed()).collect()
+        committed.map(|entry| (entry.since.elapsed(), entry.obstacle)).collect()
     }
 
     /// Wakes everything that waits for an intent, because the host has closed.
@@ -180,7 +182,13 @@ impl Intents {
 
 impl Entry {
     fn new(intent: Intent) -> Self {
-        Self { intent: Rc::new(intent), since: reactor::now(), changed: Rc::new(Notify::new()) }
+        Self {
+            intent: Rc::new(intent),
+            since: reactor::now(),
+            obstacle: None,
+            is_logged: false,
+            changed: Rc::new(Notify::new()),
+        }
     }
 }
 
@@ -420,7 +428,8 @@ impl Participant {
         let carried_out = async {
             for (epoch, chunk) in (self.id.epoch..).zip(&work.chunks) {
                 let id = CommitId { epoch, ..self.id };
-                Sends::deliver(&self.messaging, chunk.bytes(), async || self.load(id, chunk).await).await;
+                let load = async || self.load(id, chunk).await;
+                Sends::deliver(&self.messaging, chunk.bytes(), load, |it| self.note_obstacle(it)).await;
             }
             let finish =
                 |source: &QueuePart| self.call_until_done(*source, Step::Finish { is_committed: true });
@@ -483,8 +492,28 @@ impl Participant {
             match request.clone().call(&self.messaging, reactor::now() + COMMIT_TIMEOUT).await {
                 Ok(response) => return Some(response),
                 Err(Unanswered { cause: StoreError::Deleted, .. }) => return None,
-                Err(_) => reactor::sleep(COMMIT_CLEANUP_TIMEOUT).await,
+                Err(Unanswered { cause, .. }) => self.note_obstacle(Obstacle { part, cause }),
             }
+            reactor::sleep(COMMIT_CLEANUP_TIMEOUT).await;
+        }
+    }
+
+    /// Remembers why a committed intent waits, and logs that once if its client has given up.
+    fn note_obstacle(&self, obstacle: Obstacle) {
+        let mut entries = self.host.intents.entries.borrow_mut();
+        let is_own = |it: &&mut Entry| {
+            it.intent.epoch == self.id.epoch && matches!(it.intent.phase, Phase::Committed(_))
+        };
+        let Some(entry) = entries.get_mut(&self.id.producer).filter(is_own) else { return };
+        entry.obstacle = Some(obstacle);
+        if !entry.is_logged
+            && entry.since.elapsed() >= COMMIT_TIMEOUT
+            && let Some(queue) = self.messaging.topology().queue_by_id(&Uuid(obstacle.part.queue))
+            && self.messaging.context.shard.log_limiter.allows()
+        {
+            entry.is_logged = true;
+            let (vhost, queue, cause) = (&queue.vhost, &queue.name, obstacle.cause);
+            warn!(?vhost, ?queue, %cause, "a committed transaction is waiting for a queue");
         }
     }
 
@@ -500,8 +529,10 @@ impl Participant {
         }
     }
 
+    /// Checks that the queue has memory for another intent, and is not being deleted because it is unused.
     fn check_room(&self) -> Result<(), StoreError> {
-        self.stored().has_room_for_intents().then_some(()).ok_or(StoreError::Unavailable)
+        let has_room = self.stored().has_room_for_intents() && !self.host.state.borrow().is_deleting;
+        has_room.then_some(()).ok_or(StoreError::Unavailable)
     }
 
     /// Returns the intent of this commit, unless a later one has replaced it.

@@ -172,9 +172,10 @@ impl Routes {
         self.0.as_deref()
     }
 
-    /// Returns whether a destination keeps the message in a log.
-    pub(crate) fn has_stored_queue(&self) -> bool {
+    /// Returns whether a destination may keep the message in a log.
+    pub(super) fn needs_space(&self) -> bool {
         self.queues().any(|queue| queue.topic().is_some())
+            || self.destinations().is_some_and(|it| it.mqtt_vhost.is_some())
     }
 
     /// Counts a message in the statistics of its exchange.

@@ -9,20 +9,22 @@ use std::iter::Peekable;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_ledger::{Budget, Owner};
+use broker_ledger::{Budget, Charge, Owner};
+use broker_metadata::messaging::arguments;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
 use broker_metrics::discards::{Reason, Resource};
 use broker_server::append::transfer;
 use broker_server::join::join_all;
 use broker_server::namespaces::{self, Subject};
+use broker_shard::validate::Rejection;
 use bytes::Bytes;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use rkyv::{Archive, Deserialize, Serialize};
 use smallvec::SmallVec;
-use tracing::warn;
 use wire::amqp::Exception;
 use wire::kafka::batch_builder::{BatchBuilder, Producer};
 use wire::kafka::compression::Codec;
+use wire::kafka::record_validation::RecordViolation;
 use wire::kafka::{ErrorCode, Str, Uuid};
 
 use super::confirms::Origin;
@@ -30,10 +32,10 @@ use super::copies::NoSink;
 use super::outbox::Target;
 use super::sender::{Destinations, Placement, Routes, Sender};
 use super::{Publisher, batch};
-use crate::consume::retry::{Backoff, describe, not_found};
+use crate::consume::retry::{Backoff, not_found};
 use crate::limits::{
-    COMMIT_BATCHES_BYTES_MAX, COPY_OVERHEAD_BYTES, PUBLISH_TIMEOUT, TRANSACTION_CHUNK_BYTES_MAX,
-    UNQUEUED_RETRY_DELAY,
+    COMMIT_BATCHES_BYTES_MAX, COPY_OVERHEAD_BYTES, PUBLISH_TIMEOUT, STORE_RETRY_DELAY,
+    TRANSACTION_CHUNK_BYTES_MAX, UNQUEUED_RETRY_DELAY, UNQUEUED_WAIT_MAX,
 };
 use crate::store::{StoreError, rejects_publishes};
 use crate::topology::QueuePart;
@@ -66,6 +68,13 @@ struct Copies {
     source: Option<([u8; 16], i32)>,
     /// The ID of a queue and the index of its message, for each record.
     records: Vec<([u8; 16], u32)>,
+}
+
+/// A queue for which a committed transaction waits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Obstacle {
+    pub(crate) part: QueuePart,
+    pub(crate) cause: StoreError,
 }
 
 /// Packs the messages of one commit.
@@ -103,7 +112,7 @@ impl Publisher {
             reactor::yield_if_needed().await;
         }
         self.flush().await;
-        if sends.iter().any(|(routes, _)| routes.has_stored_queue())
+        if sends.iter().any(|(routes, _)| routes.needs_space())
             && namespaces::is_full(&self.messaging().context, Subject::Vhost(&self.client.vhost))
         {
             return Err(rejection("the namespace exceeds its storage quota"));
@@ -111,13 +120,15 @@ impl Publisher {
         Ok(())
     }
 
-    /// Checks that the queues to which a message was routed earlier still exist. A subscriber may have left.
+    /// Checks that the queue which a message names exists, and that the queues to which it was routed earlier still do. A
+    /// subscriber may have left, and so may a requester whose reply queue has a server-chosen name.
     pub fn check_queues(&self, routes: &Routes, message: &Message) -> Result<(), Exception> {
+        if message.exchange.is_empty() && routes.drops_message() && !message.routing_key.starts_with(b"amq.")
+        {
+            return Err(arguments::Subject::queue(&self.client.vhost, &message.routing_key()).not_found());
+        }
         let topology = self.messaging().topology();
-        let may_leave = |queue: &QueueDefinition| {
-            queue.topic().is_none()
-                || (!message.exchange.is_empty() && (queue.is_auto_delete || queue.is_subscription()))
-        };
+        let may_leave = |queue: &QueueDefinition| may_leave(queue, message.exchange.is_empty());
         let deleted = routes.queues().find(|it| topology.queue_by_id(&it.id).is_none() && !may_leave(it));
         deleted.map_or(Ok(()), |queue| Err(not_found(queue)))
     }
@@ -217,10 +228,14 @@ impl<'a> Packer<'a> {
 }
 
 impl Totals {
-    /// Returns a part of each target that still exists.
-    pub(crate) fn parts(&self, messaging: &Messaging) -> impl Iterator<Item = QueuePart> {
+    /// Returns a target that can store an intent, and that no subscriber takes away.
+    pub(crate) fn anchor(&self, messaging: &Messaging) -> Option<QueuePart> {
         let topology = messaging.topology();
-        self.0.keys().filter_map(move |target| target.part(&topology))
+        // Any of the queues on an `x-source` may stand for its topic.
+        let lasting = self.0.iter().filter(|(target, total)| {
+            matches!(target, Target::Queue(_)) && !may_leave(&total.queue, total.is_addressed)
+        });
+        lasting.filter_map(|(target, _)| target.part(&topology)).find(|part| topology.is_resumable(*part))
     }
 
     /// Returns the parts that may fail the commit, each with its messages and with whether it has a limit for them. Any
@@ -263,45 +278,55 @@ impl Sends {
 
     /// Passes a chunk of about `bytes` to all of its destinations, and waits for as long as a stored queue needs. It is
     /// loaded for each attempt, so that it takes no memory in between. `load` fails with [`StoreError::Deleted`] if the
-    /// chunk is lost.
+    /// chunk is lost. Each failed append is passed to `report`.
     pub(crate) async fn deliver(
         messaging: &Rc<Messaging>,
         bytes: usize,
         load: impl AsyncFn() -> Result<Self, StoreError>,
+        report: impl Fn(Obstacle),
     ) {
+        let load = async || loop {
+            let memory = messaging.pool(Budget::MessagingCopies).charge(&Owner::BROKER, 2 * bytes).await;
+            match load().await {
+                Ok(chunk) => return Some((chunk, memory)),
+                Err(StoreError::Deleted) => return None,
+                Err(_) => drop(memory),
+            }
+            reactor::sleep(STORE_RETRY_DELAY).await;
+        };
         let (started, mut backoff) = (reactor::now(), Backoff::default());
         let window = (COMMIT_BATCHES_BYTES_MAX / bytes.max(1)).max(1);
         let mut remaining: Option<Vec<usize>> = None;
-        let mut is_unqueued_sent = false;
-        loop {
-            let mut memory = messaging.pool(Budget::MessagingCopies).charge(&Owner::BROKER, 2 * bytes).await;
-            match load().await {
-                Ok(chunk) => {
-                    let pending = remaining.take().unwrap_or_else(|| (0..chunk.batches.len()).collect());
-                    memory.add((pending.len().clamp(1, window) - 1) * bytes);
-                    let is_overdue = started.elapsed() >= PUBLISH_TIMEOUT;
-                    let remaining = remaining.insert(Vec::new());
-                    for indexes in pending.chunks(window) {
-                        let appends = indexes.iter().map(|index| chunk.append(messaging, *index, is_overdue));
-                        let results = indexes.iter().zip(join_all(appends).await);
-                        remaining.extend(results.filter(|(_, is_done)| !is_done).map(|(index, _)| *index));
-                    }
-                    if remaining.is_empty() {
-                        is_unqueued_sent =
-                            !chunk.has_unqueued() || Box::pin(chunk.send_unqueued(messaging)).await;
-                    }
+        let vhost = loop {
+            let Some((chunk, mut memory)) = load().await else { return };
+            let pending = remaining.take().unwrap_or_else(|| (0..chunk.batches.len()).collect());
+            memory.add((pending.len().clamp(1, window) - 1) * bytes);
+            let is_overdue = started.elapsed() >= PUBLISH_TIMEOUT;
+            for indexes in pending.chunks(window) {
+                let appends = indexes.iter().map(|index| chunk.append(messaging, *index, is_overdue));
+                let results = indexes.iter().zip(join_all(appends).await);
+                for (index, obstacle) in results.filter_map(|(index, it)| Some((*index, it.err()?))) {
+                    remaining.get_or_insert_default().push(index);
+                    report(obstacle);
                 }
-                Err(StoreError::Deleted) => return,
-                Err(_) => {}
             }
-            drop(memory);
-            if is_unqueued_sent {
-                return;
-            } else if remaining.as_ref().is_some_and(Vec::is_empty) {
-                reactor::sleep(UNQUEUED_RETRY_DELAY).await;
+            if remaining.is_none() {
+                break chunk.has_unqueued().then(|| Str::from(chunk.vhost.clone()));
             }
+            drop((chunk, memory));
             backoff.wait_for_change(messaging).await;
+        };
+        let Some(vhost) = vhost else { return };
+        let owner = messaging.context.shard.ledger.namespace_owner(&vhost);
+        let sender = || Sender::new(messaging, &owner, Origin::Client, Rc::new(NoSink));
+        let to_mqtt =
+            Routes::from(Destinations { mqtt_vhost: Some(vhost.clone()), ..Destinations::default() });
+        while !Box::pin(Self::send_unqueued(sender(), &to_mqtt, |chunk| &chunk.for_mqtt, &load)).await {
+            reactor::sleep(UNQUEUED_RETRY_DELAY).await;
         }
+        let to_requesters =
+            Routes::from(Destinations { reply_vhost: Some(vhost), ..Destinations::default() });
+        Box::pin(Self::send_unqueued(sender(), &to_requesters, |chunk| &chunk.replies, &load)).await;
     }
 
     fn add(&mut self, message: Message) -> u32 {
@@ -356,66 +381,80 @@ impl Sends {
             return Ok(());
         };
         let prepared = transfer::prepare(&messaging.context, &topic.config, batch).await;
-        prepared
-            .map(drop)
-            .map_err(|it| rejection(format!("topic '{}' has rejected a message: {}", topic.name, it.code)))
+        let Err(Rejection { reason, .. }) = prepared else { return Ok(()) };
+        let lacks_key = reason.records().iter().any(|record| record.rule == RecordViolation::KeyMissing);
+        let reason =
+            if lacks_key { "it is compacted, and needs a key".to_owned() } else { reason.to_string() };
+        Err(rejection(format!("topic '{}' has rejected a message: {reason}", topic.name)))
     }
 
-    /// Makes one attempt to append a batch, and returns whether it needs no further one. A subscriber at the bound of its
+    /// Makes one attempt to append a batch, and fails if it needs another. A subscriber at the bound of its
     /// backlog misses it, as outside a transaction, and so does a temporary queue that fails or `is_overdue`.
-    async fn append(&self, messaging: &Rc<Messaging>, index: usize, is_overdue: bool) -> bool {
+    async fn append(
+        &self,
+        messaging: &Rc<Messaging>,
+        index: usize,
+        is_overdue: bool,
+    ) -> Result<(), Obstacle> {
         let copies = &self.batches[index];
-        let Some((part, batch)) = self.build(&messaging.topology(), copies) else { return true };
+        let Some((part, batch)) = self.build(&messaging.topology(), copies) else { return Ok(()) };
         let has_ids = copies.records.iter().any(|(_, index)| self.messages[*index as usize].1.is_some());
         let request = Request { part, id: self.id, step: Step::Append { batch, has_ids } };
         let cause = match reactor::timeout(PUBLISH_TIMEOUT, request.attempt(messaging)).await {
-            Ok(Response::Done) => return true,
+            Ok(Response::Done) => return Ok(()),
             Ok(Response::Failed(cause)) => cause,
             _ => StoreError::Unavailable,
         };
         let topology = messaging.topology();
-        let Some(queue) = topology.queue_by_id(&Uuid(part.queue)) else { return false };
+        let Some(queue) = topology.queue_by_id(&Uuid(part.queue)) else {
+            return Err(Obstacle { part, cause });
+        };
         let is_temporary = matches!(queue.storage, QueueStorage::Temporary { .. });
         let reason = match cause {
             // The target has a later batch of this producer, which was sent only once this one was stored.
-            StoreError::Failed(code) if code == ErrorCode::InvalidProducerEpoch.code() => return true,
+            StoreError::Failed(code) if code == ErrorCode::InvalidProducerEpoch.code() => return Ok(()),
             StoreError::BacklogLimit => Reason::BacklogLimit,
             StoreError::Full { .. } if is_temporary => Reason::LengthLimit,
             _ if is_temporary && (is_overdue || cause != StoreError::Unavailable) => Reason::SlowSubscriber,
-            _ => {
-                if is_overdue && messaging.context.shard.log_limiter.allows() {
-                    warn!(queue = describe(queue), %cause, "a committed transaction is waiting for a queue");
-                }
-                return false;
-            }
+            _ => return Err(Obstacle { part, cause }),
         };
         let resource = Resource::queue(&queue.vhost, &queue.name);
         messaging.context.shard.discards.count(reason, resource, copies.records.len() as u64);
-        true
+        Ok(())
     }
 
-    /// Sends the direct replies, and the copies for MQTT subscribers. Returns whether the latter are stored.
-    async fn send_unqueued(&self, messaging: &Rc<Messaging>) -> bool {
-        let owner = messaging.context.shard.ledger.namespace_owner(&self.vhost);
-        let vhost = Some(Str::from(self.vhost.clone()));
-        let send = async |indexes: &[u32], destinations: Destinations| {
-            let sender = Sender::new(messaging, &owner, Origin::Client, Rc::new(NoSink));
-            let routes = Routes::from(destinations);
-            for index in indexes {
-                sender.ready().await;
-                sender.send(&routes, &self.message(*index));
+    /// Sends the messages that `select` lists, and returns whether all of them have arrived. MQTT subscribers can block
+    /// the sender for any time, so the chunk is dropped then.
+    async fn send_unqueued(
+        sender: Sender,
+        routes: &Routes,
+        select: fn(&Self) -> &[u32],
+        load: &impl AsyncFn() -> Option<(Self, Charge)>,
+    ) -> bool {
+        let mut sent = 0;
+        while let Some((chunk, memory)) = load().await {
+            let indexes = select(&chunk);
+            while sent < indexes.len() && reactor::timeout(UNQUEUED_WAIT_MAX, sender.ready()).await.is_ok() {
+                sender.send(routes, &chunk.message(indexes[sent]));
+                sent += 1;
                 reactor::yield_if_needed().await;
             }
-            sender.confirms.flush().await;
-            sender.confirms.last_failed.get() == 0
-        };
-        if !send(&self.for_mqtt, Destinations { mqtt_vhost: vhost.clone(), ..Destinations::default() }).await
-        {
-            return false;
+            if sent == indexes.len() {
+                break;
+            }
+            drop((chunk, memory));
+            sender.ready().await;
         }
-        send(&self.replies, Destinations { reply_vhost: vhost, ..Destinations::default() }).await;
-        true
+        sender.confirms.flush().await;
+        sender.confirms.last_failed.get() == 0
     }
+}
+
+/// Returns whether a queue may end at any time without concern to a publisher, which has not addressed it by name.
+fn may_leave(queue: &QueueDefinition, is_addressed: bool) -> bool {
+    let is_subscriber =
+        queue.is_auto_delete || queue.is_subscription() || queue.settings.expires_ms.is_some();
+    queue.topic().is_none() || (is_subscriber && !is_addressed)
 }
 
 /// Returns an upper bound on the size of a message in a chunk, and in a batch, whose headers repeat its properties.

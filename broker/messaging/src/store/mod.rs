@@ -172,7 +172,7 @@ pub(crate) enum StoreError {
     #[error("the disk is full")]
     DiskFull,
     /// The operation failed with this Kafka error code, and repeating it will not help.
-    #[error("the operation failed with error code {0}")]
+    #[error("the operation failed: {}", ErrorCode::from_code(*.0).unwrap_or(ErrorCode::UnknownServerError))]
     Failed(i16),
     /// A durable subscription is at the limit of its backlog, and misses the batch.
     #[error("the subscription is at the limit of its backlog")]

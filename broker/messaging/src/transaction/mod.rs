@@ -1,6 +1,7 @@
 //! Commits the sends and settlements of a transaction atomically, for every protocol.
 //!
-//! The decision is one write to the state of one queue, the *anchor*: the first source, or else the first target.
+//! The decision is one write to the state of one queue, the *anchor*: the first source, or else a target, or else the
+//! system's delay queue.
 //!
 //! 1. The gateway packs the sends into chunks. Those of a large transaction are *staged* in the log of the system's delay
 //!    queue, which is then the anchor.
@@ -23,6 +24,7 @@ use broker_server::join::join_all;
 use broker_server::rpc::Message as _;
 use reactor::Instant;
 use reactor::injected_bugs::{InjectedBug, is_injected};
+use tracing::info;
 use wire::amqp::{Exception, ReplyCode};
 use wire::kafka::Uuid;
 
@@ -86,7 +88,14 @@ pub async fn commit(
     settlements: &[Settlements<'_>],
 ) -> Result<(), CommitError> {
     let result = try_commit(publisher, sends, settlements).await;
-    publisher.messaging().stats.count_commit(&result);
+    let messaging = publisher.messaging();
+    messaging.stats.count_commit(&result);
+    if let Err(cause) = &result
+        && messaging.context.shard.log_limiter.allows()
+    {
+        let (vhost, user) = (&publisher.client().vhost, &publisher.client().user.name);
+        info!(?vhost, ?user, cause = ?cause.to_string(), "the commit of a transaction has failed");
+    }
     result
 }
 
@@ -205,7 +214,7 @@ impl Commit<'_> {
         if self.work.chunks.is_empty() && self.sources.is_empty() {
             return Ok(());
         }
-        let first_target = || packer.totals.parts(self.messaging).find(|part| self.has_state(*part));
+        let first_target = || packer.totals.anchor(self.messaging);
         let anchor = match self.staging.or(self.sources.keys().next().copied()).or_else(first_target) {
             Some(anchor) => anchor,
             None => Box::pin(self.system_queue()).await?,
@@ -219,10 +228,8 @@ impl Commit<'_> {
         match self.call(anchor, Step::Commit { settled, work: self.work.clone() }, self.deadline()).await {
             Ok(Response::Done) => Ok(()),
             Err(failure) if failure.is_in_doubt && !is_injected(InjectedBug::UnknownCommitRolledBack) => {
-                Err(CommitError::Unknown(format!(
-                    "{} or a destination is unavailable; all of the transaction takes effect, or none",
-                    self.name(anchor)
-                )))
+                let reason = "one of its queues is unavailable; all of the transaction takes effect, or none";
+                Err(CommitError::Unknown(reason.to_owned()))
             }
             other => Err(self.failure(anchor, other).into()),
         }
@@ -266,7 +273,7 @@ impl Commit<'_> {
 
     /// Sends the only chunk of a transaction that needs no anchor.
     async fn deliver(&self, chunk: Sends) -> Result<(), CommitError> {
-        let delivery = Sends::deliver(self.messaging, chunk.bytes(), async || Ok(chunk.clone()));
+        let delivery = Sends::deliver(self.messaging, chunk.bytes(), async || Ok(chunk.clone()), drop);
         // The delivery gives up on a temporary queue first.
         let delivered = reactor::timeout(2 * COMMIT_TIMEOUT, delivery).await;
         delivered.map_err(|_| CommitError::Unknown("a destination is unavailable".to_owned()))
@@ -281,12 +288,11 @@ impl Commit<'_> {
     }
 
     async fn system_queue(&self) -> Result<QueuePart, Exception> {
-        let queue = declare::system_delay_queue(self.messaging, &self.publisher.client().vhost).await?;
+        let queue = declare::system_delay_queue(self.messaging, &self.publisher.client().vhost).await;
+        let queue = queue.map_err(|cause| {
+            rejection(format!("it needs the partition of the exchange amq.delayed: {}", cause.reason))
+        })?;
         Ok(QueuePart { queue: queue.id.0, partition: 0 })
-    }
-
-    fn has_state(&self, part: QueuePart) -> bool {
-        self.messaging.topology().is_resumable(part)
     }
 
     fn deadline(&self) -> Instant {

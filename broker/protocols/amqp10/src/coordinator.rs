@@ -125,7 +125,11 @@ impl Coordinator {
                     Request::Respond(outcome) => outcome,
                     Request::Commit(transaction) => Box::pin(self.commit(transaction)).await?,
                     Request::RollBack(transaction) => {
-                        self.link.peer().messaging.stats.count_rollback();
+                        let (work, peer) = (&transaction.work, self.link.peer());
+                        // A JMS session rolls back an empty transaction when it closes.
+                        if !(peer.is_qpid_jms && work.messages.is_empty() && work.settlements.is_empty()) {
+                            peer.messaging.stats.count_rollback();
+                        }
                         self.roll_back(transaction.work).await;
                         Outcome::Accepted
                     }

@@ -5,7 +5,9 @@ use std::thread;
 
 use testkit::{Bucket, LONG_TIMEOUT, eventually, eventually_within, metrics};
 use wire::amqp::Value as Field;
-use wire::amqp::method::{BasicAck, BasicConsume, BasicReject, QueueDelete, TxCommit, TxRollback, TxSelect};
+use wire::amqp::method::{
+    BasicAck, BasicConsume, BasicReject, QueueBind, QueueDelete, TxCommit, TxRollback, TxSelect,
+};
 
 use super::*;
 
@@ -135,6 +137,7 @@ fn full_deleted_or_oversized_target_changes_nothing() {
     let worker = process_order(&node, "gone", b"lost");
     channel.call(QueueDelete { queue: "gone".into(), ..Default::default() }).unwrap();
     worker.assert_rolls_back(404, "gone");
+    process_order(&node, "gone", b"repeated").assert_rolls_back(404, "gone");
     assert_unchanged(&mut channel);
 
     node.broker.cli().ok("topic create small -p 1 --config max.message.bytes=2000");
@@ -152,7 +155,7 @@ fn full_deleted_or_oversized_target_changes_nothing() {
         ["in", "out", "full"].map(|queue| drain(&mut channel, queue).concat()),
         ["", "payment", "second"]
     );
-    await_counts(&node, 1, 4);
+    await_counts(&node, 1, 5);
 }
 
 #[test]
@@ -197,6 +200,72 @@ fn full_namespace_changes_nothing_but_accepts_acknowledgements() {
     worker.take("in");
     worker.commit().unwrap();
     assert_eq!(length(&mut channel, "in"), 0);
+}
+
+#[test]
+fn full_namespace_rolls_back_a_commit_for_mqtt_subscribers() {
+    let node = Node::start(&[]);
+    let (cli, mut device) = (node.broker.cli(), node.device(None).unwrap());
+    assert!(device.subscribe("news"));
+    cli.ok("namespace create acme --storage 1GB");
+    cli.ok("user grant guest read,write,manage --all --vhost acme");
+    let mut channel = node.log_in_to("acme", "guest", "guest").unwrap();
+    channel.declare("in", Table::default()).unwrap();
+    channel.publish("", "in", &[7; 5_000]).unwrap();
+    let mut worker = Worker::of(node.open_channel("acme", "guest", "guest").unwrap());
+    worker.take("in");
+    worker.send_with("amq.topic", "news", &Table::default(), b"news");
+    worker.synchronize();
+    cli.ok("namespace alter acme --storage 1KB");
+    eventually("the namespace is full", || cli.ok("namespace describe acme").contains("full"));
+    worker.assert_rolls_back(406, "storage quota");
+}
+
+#[test]
+fn large_commit_succeeds_at_the_partition_quota() {
+    let node = Node::start(&[]);
+    node.broker.cli().ok("namespace create acme --partitions 1");
+    node.broker.cli().ok("user grant guest read,write,manage --all --vhost acme");
+    let mut channel = node.log_in_to("acme", "guest", "guest").unwrap();
+    channel.declare("out", Table::default()).unwrap();
+    let mut worker = Worker::of(node.open_channel("acme", "guest", "guest").unwrap());
+    (0..20).for_each(|_| worker.send("out", &[7; 100_000]));
+    worker.commit().unwrap();
+    assert_eq!(length(&mut channel, "out"), 20);
+    assert!(channel.declare("another", Table::default()).is_err());
+}
+
+#[test]
+fn subscribers_that_leave_do_not_fail_commits() {
+    let (node, mut channel) = start(&[]);
+    let is_running = AtomicBool::new(true);
+    let subscribe = |channel: &mut Channel, name: &str| {
+        let queue =
+            QueueDeclare { queue: name.into(), durable: true, auto_delete: true, ..Default::default() };
+        channel.call(queue).unwrap();
+        channel
+            .call(QueueBind { queue: name.into(), exchange: "amq.fanout".into(), ..Default::default() })
+            .unwrap();
+    };
+    subscribe(&mut channel, "staying");
+    let results: Vec<_> = thread::scope(|scope| {
+        scope.spawn(|| {
+            let mut channel = node.guest();
+            for _ in 0..30 {
+                subscribe(&mut channel, "leaving");
+                channel.call(QueueDelete { queue: "leaving".into(), ..Default::default() }).unwrap();
+            }
+            is_running.store(false, Ordering::Relaxed);
+        });
+        let (mut worker, mut results) = (Worker::new(&node), Vec::new());
+        while is_running.load(Ordering::Relaxed) && results.last().is_none_or(Result::is_ok) {
+            worker.send_with("amq.fanout", "", &Table::default(), b"news");
+            results.push(worker.commit());
+        }
+        results
+    });
+    assert_eq!(results.last(), Some(&Ok(())));
+    assert_eq!(length(&mut channel, "staying") as usize, results.len());
 }
 
 #[test]
@@ -447,7 +516,10 @@ fn commit_that_waits_for_a_target_needs_attention_and_survives_a_crash() {
         worker.0.receive().unwrap();
         channel.publish("", "in", b"order").unwrap();
     }
-    let is_listed = || cli.ok("status").contains("another queue holds up 1 committed transaction");
+    let is_listed = || {
+        let status = cli.ok("status");
+        status.contains("holds up 1 committed transaction") && status.contains("queue describe reader")
+    };
     eventually("the commit is listed", is_listed);
     node.broker.kill();
     node.broker.restart();

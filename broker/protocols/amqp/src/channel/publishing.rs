@@ -93,10 +93,11 @@ impl OpenChannel {
     pub(super) async fn commit(&self) -> Result<(), Exception> {
         let (work, publisher) = (self.take_transaction()?, self.publisher());
         let mut yield_budget = YieldBudget::every(limits::STEPS_PER_YIELD);
-        for (routes, Content { message, .. }) in &work.messages {
+        for (routes, Content { message, is_mandatory, .. }) in &work.messages {
             // The message goes to the queues that it was routed to, if the client may still publish it.
-            let checked =
-                publisher.route(&mut message.clone()).and_then(|_| publisher.check_queues(routes, message));
+            let is_returned = *is_mandatory && routes.is_empty();
+            let exists = |_| if is_returned { Ok(()) } else { publisher.check_queues(routes, message) };
+            let checked = publisher.route(&mut message.clone()).and_then(exists);
             if let Err(cause) = checked {
                 self.session.messaging.stats.count_rollback();
                 return Err(CommitError::from(cause).to_exception());

@@ -157,7 +157,7 @@ fn summarize(symptom: Symptom, kind: SubjectKind, count: u64) -> String {
         Symptom::FallingBehind => format!("consumers are falling behind, now by {}", counted("message")),
         Symptom::DeadLetters => counted("new dead letter"),
         Symptom::DeadEnd => "its dead-letter route leads nowhere".to_owned(),
-        Symptom::CommitWaiting => format!("another queue holds up {}", counted("committed transaction")),
+        Symptom::CommitWaiting => format!("holds up {}", counted("committed transaction")),
     }
 }
 
