@@ -144,9 +144,11 @@ pub const SHUTDOWN_AUTH_TIMEOUT: Duration = Duration::from_secs(1);
 pub const SHUTDOWN_DISMISSAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a shard holds its responses to those producers while another node closes their connections.
 pub const RESPONSE_HOLD_TIME: Duration = Duration::from_millis(500);
-/// How many overlapping holds precede the close if a producer is transactional. Before it waits for a Produce response
-/// again, it ends its transaction and adds partitions to the next, at a coordinator that may just have moved.
-pub const TRANSACTION_HOLD_ROUNDS: usize = 6;
+/// How long a shutdown waits for those producers to finish their transactional calls.
+pub const SHUTDOWN_CALLS_TIMEOUT: Duration = Duration::from_secs(6);
+/// How long such a call is taken to continue after a response. It exceeds the first backoff of KafkaJS, and the time for
+/// which a hold can hide the call's next request.
+pub const CALL_PAUSE_MAX: Duration = Duration::from_millis(750);
 /// How many batches of one Produce request are forwarded at a time.
 pub const FORWARDS_IN_FLIGHT_MAX: usize = 64;
 /// The longest client timeout for which a request is forwarded.

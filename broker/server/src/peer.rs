@@ -170,6 +170,8 @@ pub struct Peer {
     pub(crate) login: Cell<Option<Login>>,
     /// Whether the client appears to be a producer, judging by its requests so far.
     pub is_producer: Cell<bool>,
+    /// Until when the client may have batches to send for a transactional call that it has begun here.
+    pub(crate) in_call_until: Cell<Instant>,
     /// Whether the client's batches are [forwarded](crate::append::forward) instead of being redirected.
     pub forwarding: Cell<ForwardingState>,
     /// The current session. Each request takes a copy when it arrives.

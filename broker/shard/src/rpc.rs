@@ -59,7 +59,8 @@ pub enum ShardResponse {
     /// The archive of each shard's response, in the order of the request. It is empty if there is none.
     FanOut(Vec<Bytes>),
     Forwarded(Box<ForwardResponse>),
-    Held(()),
+    /// Whether such a producer may be in the middle of a transactional call.
+    Held(bool),
     Coordinated(Result<(), i16>),
 }
 
@@ -154,7 +155,10 @@ pub enum ForwardResponse {
 
 /// Briefly holds the responses to producers whose batches are forwarded, while the sender closes their connections.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy)]
-pub struct HoldRequest;
+pub struct HoldRequest {
+    /// Whether only EndTxn responses are held, and not also Produce responses.
+    pub spares_batches: bool,
+}
 
 /// An administrative operation as the JSON array `[name, body]`. The response is `[0, body]` or
 /// `[error code, message]`.

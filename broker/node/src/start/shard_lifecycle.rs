@@ -527,6 +527,7 @@ async fn shut_down(features: &Features, mqtt: &Mqtt, listeners: &Listeners, disk
     if context.replica_manager.is_some() {
         let (barrier, timeout) = (&context.shutdown_barrier, limits::SHUTDOWN_STEP_TIMEOUT);
         barrier.pass(ShutdownStep::CloseListeners, timeout, async {}).await;
+        let timeout = timeout + broker_server::limits::SHUTDOWN_CALLS_TIMEOUT;
         barrier.pass(ShutdownStep::DismissProducers, timeout, dismissal::run(context)).await;
     }
     context.stopping.begin();

@@ -217,8 +217,10 @@ pub struct Connections {
     /// The number of connections that the node's last round of evictions under `max.connections` has closed.
     pub(super) freed_slots: Survey<usize>,
     stopping: Cell<bool>,
-    /// Until when responses to the producers whose batches are forwarded wait for the dismissal by another node.
-    held_until: Cell<Instant>,
+    /// Until when EndTxn responses to the producers whose batches are forwarded wait for the dismissal by another node.
+    ends_held_until: Cell<Instant>,
+    /// The same for their Produce responses.
+    batches_held_until: Cell<Instant>,
 }
 
 /// A connection's entry in [`Connections`]. Dropping it unregisters the connection.
@@ -261,6 +263,7 @@ impl Connections {
                 served_until: Cell::new(None),
                 login: Cell::new(None),
                 is_producer: Cell::new(false),
+                in_call_until: Cell::default(),
                 forwarding: Cell::new(ForwardingState::Undecided),
                 opened: reactor::now(),
                 connection: id,

@@ -34,7 +34,7 @@ crate::rpc_requests! { CoreService:
     ShardRequest::Operation(OperationRequest) => ShardResponse::Operation(Bytes),
     ShardRequest::Backlogs(BacklogRequest) => ShardResponse::Backlogs(Box<ReportMessage>),
     ShardRequest::Forward(ForwardRequest) => ShardResponse::Forwarded(Box<ForwardResponse>),
-    ShardRequest::Hold(HoldRequest) => ShardResponse::Held(()),
+    ShardRequest::Hold(HoldRequest) => ShardResponse::Held(bool),
     ShardRequest::Coordinate(CoordinatorRequest) => ShardResponse::Coordinated(Result<(), i16>),
 }
 
@@ -91,9 +91,9 @@ impl Service for CoreService {
                 let result = transactions::forward::serve(&context, *request).await;
                 Some(ShardResponse::Coordinated(result.map_err(i16::from)))
             }),
-            ShardRequest::Hold(HoldRequest) => {
-                context.connections.hold_responses();
-                Box::pin(ready(Some(ShardResponse::Held(()))))
+            ShardRequest::Hold(request) => {
+                context.connections.hold_responses(request);
+                Box::pin(ready(Some(ShardResponse::Held(context.connections.has_transactional_call()))))
             }
             ShardRequest::Operation(request) => Box::pin(async move {
                 Some(ShardResponse::Operation(operations::serve_peer(context, request).await?))

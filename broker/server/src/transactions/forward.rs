@@ -5,6 +5,7 @@
 //! not retry `AddOffsetsToTxn` or `EndTxn` at all.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use broker_coordinator::transaction::state::TxnRequest;
 use broker_shard::transactions::{CoordinatorRequest, TxnChange, TxnContext, TxnProducer};
@@ -28,6 +29,23 @@ pub fn is_transient(code: ErrorCode) -> bool {
             | ErrorCode::CoordinatorLoadInProgress
             | ErrorCode::ConcurrentTransactions
     )
+}
+
+/// Waits a few seconds at most while the transactional ID has no coordinator.
+///
+/// After `COORDINATOR_NOT_AVAILABLE`, KafkaJS backs off in the middle of a call, which can outlast a stopping node.
+pub async fn await_coordinator(context: &Context, id: &str) {
+    let is_leaderless = || {
+        let image = context.shard.image();
+        coordinator_partition(&image, id).is_some_and(|home| image.live_leader(home).is_none())
+    };
+    let elected = async {
+        while is_leaderless() && !context.is_isolated() {
+            reactor::sleep(FORWARD_RETRY_DELAY).await;
+        }
+        Some(())
+    };
+    Deadline::new(context, Duration::ZERO).limit(context, elected).await;
 }
 
 /// Sends an authorized request of protocol version 1 to its coordinator, until the result is not

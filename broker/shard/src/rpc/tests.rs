@@ -60,7 +60,7 @@ fn shard_requests_keep_their_format() {
         ShardRequest::Backlogs(BacklogRequest),
         ShardRequest::FanOut(Box::new(FanOutRequest { timeout_ms: 1, calls: vec![(vec![2, 3], bytes())] })),
         ShardRequest::Forward(Box::new(forward)),
-        ShardRequest::Hold(HoldRequest),
+        ShardRequest::Hold(HoldRequest { spares_batches: false }),
         ShardRequest::Coordinate(Box::new(coordinate)),
     ];
     assert_variants!("shard_request", requests);
@@ -102,7 +102,7 @@ fn shard_responses_keep_their_format() {
         ShardResponse::Backlogs(Box::new(backlogs.finish())),
         ShardResponse::FanOut(vec![bytes(), Bytes::new()]),
         ShardResponse::Forwarded(Box::new(ForwardResponse::Misdirected)),
-        ShardResponse::Held(()),
+        ShardResponse::Held(false),
         ShardResponse::Coordinated(Err(1)),
     ];
     assert_variants!("shard_response", responses);

@@ -1,7 +1,7 @@
 //! The planned stop of a cluster node: what it waits for, what it reports, and what its producers see.
 
 use std::io::{Read as _, Write as _};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use testkit::client::Client;
 use testkit::{Broker, Cluster, eventually, signal};
@@ -21,6 +21,8 @@ const KAFKAJS: i16 = 7;
 /// The version of KafkaJS's requests to a transaction coordinator.
 const KAFKAJS_TXN: i16 = 1;
 const TXN_ID: &str = "payments";
+/// How long one request of a stopping node holds the responses of the others.
+const HOLD_TIME: Duration = Duration::from_millis(500);
 
 /// Starts three nodes with a topic of one partition. Returns the index of its leader too.
 fn start(settings: &[&str]) -> (Cluster, usize) {
@@ -131,6 +133,43 @@ fn transact(client: &mut Client, producer: Producer, partitions: i32) -> Option<
     Some(())
 }
 
+/// Returns whether the other side has not closed the connection, which must be idle.
+fn is_open(client: &mut Client) -> bool {
+    client.connection().stream().set_nonblocking(true).unwrap();
+    client.connection().stream_mut().read(&mut [0]).is_err()
+}
+
+/// Stops a node that a transactional producer is connected to, and repeats `step` at the producer's coordinator until
+/// that connection closes. Returns how long each step took.
+fn during_dismissal(mut step: impl FnMut(&mut Client, &mut Producer)) -> Vec<Duration> {
+    let (mut cluster, _) = start(&[]);
+    let (mut producer, coordinator) = init_transactions(&cluster);
+    let mut staying = Client::connect(cluster.nodes[coordinator].bootstrap());
+    let stopping = &mut cluster.nodes[(coordinator + 1) % 3];
+    let mut leaving = Client::connect(stopping.bootstrap());
+    leaving.call(2, &find_coordinator());
+    signal("TERM", stopping.pid());
+    let mut durations = Vec::new();
+    while is_open(&mut leaving) {
+        let started = Instant::now();
+        step(&mut staying, &mut producer);
+        durations.push(started.elapsed());
+    }
+    drop(leaving);
+    assert!(stopping.await_exit().success(), "{}", stopping.log_tail());
+    durations
+}
+
+fn add_partition(client: &mut Client, producer: Producer) {
+    let added = client.call(KAFKAJS_TXN, &add_partitions(producer, 1)).results_by_topic_v3_and_below;
+    assert_eq!(added[0].results_by_partition[0].partition_error_code, 0);
+}
+
+fn send_in_transaction(client: &mut Client, producer: &mut Producer) {
+    produce(client, KAFKAJS, &transactional_batches(*producer, 1)).unwrap();
+    producer.base_sequence += 1;
+}
+
 #[test]
 fn stopping_leader_waits_for_stalled_followers_that_lack_acknowledged_records() {
     let (mut cluster, leader) = start(&[]);
@@ -224,7 +263,7 @@ fn batch_of_kafkajs_waits_for_a_leader_until_its_timeout_has_passed() {
     };
     std::thread::scope(|scope| {
         let patient = scope.spawn(|| send(b"patient", 60_000));
-        let started = std::time::Instant::now();
+        let started = Instant::now();
         assert_eq!(send(b"impatient", 5_500), Err(ErrorCode::NotLeaderOrFollower));
         assert!(started.elapsed() > Duration::from_secs(6), "the client must time out first");
         leader.restart();
@@ -272,16 +311,81 @@ fn other_nodes_keep_kafkajs_waiting_while_a_stopping_node_closes_its_connection(
     produce(&mut leaving, KAFKAJS, &plain(b"a", -1)).unwrap();
     let stopping = &mut cluster.nodes[(leader + 1) % 3];
     signal("TERM", stopping.pid());
-    leaving.connection().stream().set_nonblocking(true).unwrap();
     let mut wait = Duration::ZERO;
-    while leaving.connection().stream_mut().read(&mut [0]).is_err() {
-        let started = std::time::Instant::now();
+    while is_open(&mut leaving) {
+        let started = Instant::now();
         produce(&mut staying, KAFKAJS, &plain(b"b", -1)).unwrap();
         wait = wait.max(started.elapsed());
     }
     assert!(wait > Duration::from_millis(250), "{wait:?}");
     drop(leaving);
     assert!(stopping.await_exit().success(), "{}", stopping.log_tail());
+}
+
+#[test]
+fn kafkajs_waits_between_two_transactions_while_a_stopping_node_closes_its_connection() {
+    let mut commit_wait = Duration::ZERO;
+    during_dismissal(|client, producer| {
+        add_partition(client, *producer);
+        send_in_transaction(client, producer);
+        let started = Instant::now();
+        assert_eq!(client.call(KAFKAJS_TXN, &commit(*producer)).error_code, 0);
+        commit_wait = started.elapsed();
+    });
+    assert!(commit_wait > HOLD_TIME, "{commit_wait:?}");
+}
+
+#[test]
+fn kafkajs_waits_within_a_long_transaction_while_a_stopping_node_closes_its_connection() {
+    let waits = during_dismissal(|client, producer| {
+        if producer.base_sequence == 0 {
+            add_partition(client, *producer);
+        }
+        send_in_transaction(client, producer);
+    });
+    assert!(waits.last().unwrap() > &(HOLD_TIME / 2), "{waits:?}");
+}
+
+#[test]
+fn stopping_node_waits_while_kafkajs_looks_for_its_coordinator() {
+    const STEPS: usize = 10;
+    let waits = during_dismissal(|client, producer| {
+        if (producer.base_sequence as usize) < STEPS {
+            // The backoff of a client that has yet to learn the address of its coordinator.
+            client.call(2, &find_coordinator());
+            std::thread::sleep(Duration::from_millis(300));
+        }
+        if producer.base_sequence == 0 {
+            add_partition(client, *producer);
+        }
+        send_in_transaction(client, producer);
+    });
+    assert!(waits.len() > STEPS, "{waits:?}");
+}
+
+#[test]
+fn stopping_node_waits_for_the_calls_of_kafkajs_only_for_a_limited_time() {
+    let waits = during_dismissal(|client, producer| add_partition(client, *producer));
+    let total: Duration = waits.iter().sum();
+    assert!((5..15).contains(&total.as_secs()), "{total:?}");
+}
+
+#[test]
+fn only_kafkajs_waits_for_a_transaction_coordinator() {
+    let (mut cluster, _) = start(&["transaction.state.log.replication.factor=1"]);
+    let (_, coordinator) = init_transactions(&cluster);
+    let mut stopped = cluster.nodes.remove(coordinator);
+    stopped.stop();
+    cluster.cli().ok("topic create proof-of-a-controller --replicas 1");
+    let bootstrap = cluster.nodes[0].bootstrap();
+    let find = |version| Client::connect(bootstrap).call(version, &find_coordinator()).error_code;
+    let unavailable = ErrorCode::CoordinatorNotAvailable.code();
+    eventually("the coordinator is gone", || find(3) == unavailable);
+    let started = Instant::now();
+    assert_eq!(find(2), unavailable);
+    assert!(started.elapsed() >= Duration::from_secs(5), "{:?}", started.elapsed());
+    stopped.restart();
+    assert_eq!(find(2), 0);
 }
 
 #[test]

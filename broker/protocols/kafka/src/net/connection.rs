@@ -320,8 +320,7 @@ async fn write_responses(protocol: Rc<KafkaProtocol>, connection: Connection, qu
                 Err(error) => Err(error),
             };
             drop(next); // Release its memory charge, which can be large.
-            // Other responses are not held, because a transactional producer awaits them before it sends its batches.
-            while is_produce && let Some(until) = context.connections.hold_for(activity) {
+            while is_produce && let Some(until) = context.connections.hold_for_batches(activity.peer()) {
                 // Boxed to keep the future of every connection small.
                 Box::pin(reactor::sleep_until(until)).await;
             }

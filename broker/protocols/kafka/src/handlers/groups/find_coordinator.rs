@@ -8,6 +8,8 @@ use broker_coordinator::partition_for;
 use broker_metadata::session::ClientSoftware;
 use broker_metadata::topic_name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use broker_metadata::view::{Access, View};
+use broker_server::net::connections::dismissal;
+use broker_server::transactions::forward;
 use wire::kafka::Str;
 use wire::kafka::error_code::ErrorCode;
 use wire::kafka::find_coordinator::{Coordinator, FindCoordinatorRequest, FindCoordinatorResponse};
@@ -30,10 +32,11 @@ pub async fn handle(
     mut body: FindCoordinatorRequest,
 ) -> Result<Response, RequestError> {
     context.check_not_isolated(&request.peer)?;
-    if body.key_type == KEY_TYPE_TRANSACTION {
+    let is_transactional = body.key_type == KEY_TYPE_TRANSACTION;
+    if is_transactional {
         request.peer.is_producer.set(true);
-        request.detect_kafkajs(context);
     }
+    let is_kafkajs = is_transactional && request.detect_kafkajs(context);
     let is_topic_missing = {
         let image = context.shard.image();
         match body.key_type {
@@ -45,6 +48,13 @@ pub async fn handle(
     let should_create = is_topic_missing && is_any_key_authorized(context, request, &body).await;
     if should_create {
         create_internal_topic(context, request, &mut body).await;
+    } else if is_kafkajs
+        && !request.is_large()
+        && is_any_key_authorized(context, request, &body).await
+        && request.park(context, request.frame_bytes)
+    {
+        // Boxed to keep every connection's future small.
+        Box::pin(dismissal::within_call(&request.peer, forward::await_coordinator(context, &body.key))).await;
     }
     let request = &*request;
     let ready = check_key_type(body.key_type);

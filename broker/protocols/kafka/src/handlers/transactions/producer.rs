@@ -6,6 +6,7 @@ use broker_coordinator::transaction::state::{Partitions, TxnRequest};
 use broker_coordinator::{partition_for, producer_ids};
 use broker_metadata::topic_name::OFFSETS_TOPIC;
 use broker_metadata::view::{Access, Operation, PartitionAccess, TopicRef};
+use broker_server::net::connections::dismissal;
 use broker_server::transactions::forward;
 use broker_shard::transactions::{TxnProducer, TxnProtocol};
 use wire::kafka::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
@@ -113,7 +114,11 @@ pub async fn add_partitions(
     let added = if has_error || requested.is_empty() {
         Err(ErrorCode::OperationNotAttempted)
     } else {
-        call_coordinator(context, request, &id, TxnRequest::Add(writer, requested, TxnProtocol::V1)).await
+        let (peer, is_kafkajs) = (Rc::clone(&request.peer), request.detect_kafkajs(context));
+        let add =
+            call_coordinator(context, request, &id, TxnRequest::Add(writer, requested, TxnProtocol::V1));
+        // Boxed to keep every connection's future small.
+        if is_kafkajs { Box::pin(dismissal::within_call(&peer, add)).await } else { add.await }
     };
     let valid = results
         .iter_mut()
@@ -178,6 +183,9 @@ pub async fn end(
         .await
     };
     let (error_code, writer) = response_fields(ended.await);
+    while let Some(until) = context.connections.hold_for_transaction_end(&request.peer) {
+        reactor::sleep_until(until).await;
+    }
     respond(
         request,
         &EndTxnResponse {
