@@ -157,6 +157,8 @@ pub(crate) const COMMIT_BATCHES_BYTES_MAX: usize = 4 << 20;
 pub(crate) const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a gateway tries to tell the hosts about a rollback.
 pub(crate) const COMMIT_CLEANUP_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the check of a target without a length limit also applies to further commits.
+pub(crate) const WRITABLE_CHECK_LIFETIME: Duration = Duration::from_millis(20);
 /// How long a length limit keeps room for a commit.
 pub(crate) const RESERVATION_LIFETIME: Duration = Duration::from_secs(5);
 /// How long a prepared source waits for the decision before it asks the anchor, which rolls an undecided commit back.

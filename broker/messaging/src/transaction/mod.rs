@@ -13,6 +13,7 @@
 //! A failure before step 4 is a rollback. This module runs on the gateway, and `host::intents` on the hosts.
 
 pub(crate) mod protocol;
+pub(crate) mod writable;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -248,15 +249,19 @@ impl Commit<'_> {
         if is_injected(InjectedBug::CommitSkipsReservation) {
             return Ok(());
         }
-        let mut steps = Vec::new();
+        let (mut steps, writable) = (Vec::new(), &self.messaging.writable_parts);
         for (part, demand, has_limit) in totals.reservations(self.messaging) {
             self.reserved.extend(has_limit.then_some(part));
-            steps.push((part, Step::Reserve(demand)));
+            if has_limit || !writable.contains(self.messaging, part) {
+                steps.push((part, Step::Reserve(demand)));
+            }
         }
         for (part, result) in self.call_all(steps, self.deadline()).await {
-            // A deletion during the commit counts as one after it.
-            if !matches!(result, Ok(Response::Done) | Err(Unanswered { cause: StoreError::Deleted, .. })) {
-                return Err(self.failure(part, result));
+            match result {
+                Ok(Response::Done) => writable.insert(self.messaging, part),
+                // A deletion during the commit counts as one after it.
+                Err(Unanswered { cause: StoreError::Deleted, .. }) => {}
+                _ => return Err(self.failure(part, result)),
             }
         }
         Ok(())
