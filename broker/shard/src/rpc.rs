@@ -156,7 +156,7 @@ pub enum ForwardResponse {
 /// Briefly holds the responses to producers whose batches are forwarded, while the sender closes their connections.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy)]
 pub struct HoldRequest {
-    /// Whether only EndTxn responses are held, and not also Produce responses.
+    /// Whether only `EndTxn` responses are held, and not also Produce responses.
     pub spares_batches: bool,
 }
 

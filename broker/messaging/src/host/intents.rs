@@ -105,9 +105,12 @@ pub async fn wait_for_commits(messaging: &Messaging) -> bool {
 /// Reads the intents of a store that is not recovered yet.
 pub(super) fn load(host: &Host, stored: &dyn Recoverable) {
     let mut entries = host.intents.entries.borrow_mut();
-    stored.for_each_intent(&mut |producer, archive| match Intent::from_archive(archive) {
-        Some(intent) => drop(entries.insert(producer, Entry::new(intent))),
-        None => error!(queue = %host.queue().name, "skipping the malformed intent of a transaction"),
+    stored.for_each_intent(&mut |producer, archive| {
+        if let Some(intent) = Intent::from_archive(archive) {
+            entries.insert(producer, Entry::new(intent));
+        } else {
+            error!(queue = %host.queue().name, "skipping the malformed intent of a transaction");
+        }
     });
 }
 
@@ -371,7 +374,7 @@ impl Participant {
             match self.intent() {
                 Some(intent) if intent.outcome() == Some(true) => return Response::Done,
                 Some(intent) if intent.outcome().is_none() && !self.host.is_closed() => {
-                    self.replaced(&intent).await
+                    self.replaced(&intent).await;
                 }
                 _ => return self.confirm().await,
             }

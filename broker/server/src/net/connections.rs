@@ -217,7 +217,7 @@ pub struct Connections {
     /// The number of connections that the node's last round of evictions under `max.connections` has closed.
     pub(super) freed_slots: Survey<usize>,
     stopping: Cell<bool>,
-    /// Until when EndTxn responses to the producers whose batches are forwarded wait for the dismissal by another node.
+    /// Until when `EndTxn` responses to the producers whose batches are forwarded wait for the dismissal by another node.
     ends_held_until: Cell<Instant>,
     /// The same for their Produce responses.
     batches_held_until: Cell<Instant>,

@@ -72,7 +72,7 @@ fn application_that_declares_ever_new_queues_leaves_room_for_others() {
         let fill = |user: &str| {
             let mut channel = node.log_in(user, "secret").unwrap();
             let declare = |number| channel.declare(&format!("{user}-{number}"), Table::default());
-            (0..).map(declare).position(|result| result.is_err_and(|code| code == 406)).unwrap()
+            (0..1_000).map(declare).position(|result| result.is_err_and(|code| code == 406)).unwrap()
         };
         assert_eq!([fill("faulty"), fill("healthy")], [102, 51], "{setting}");
         node.log_in("faulty", "secret").unwrap().declare("faulty-0", Table::default()).unwrap();

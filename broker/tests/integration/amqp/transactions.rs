@@ -229,7 +229,7 @@ fn large_commit_succeeds_at_the_partition_quota() {
     let mut channel = node.log_in_to("acme", "guest", "guest").unwrap();
     channel.declare("out", Table::default()).unwrap();
     let mut worker = Worker::of(node.open_channel("acme", "guest", "guest").unwrap());
-    (0..20).for_each(|_| worker.send("out", &[7; 100_000]));
+    (0..20).for_each(|_| worker.send("out", &vec![7; 100_000]));
     worker.commit().unwrap();
     assert_eq!(length(&mut channel, "out"), 20);
     assert!(channel.declare("another", Table::default()).is_err());

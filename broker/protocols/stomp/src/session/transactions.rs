@@ -54,7 +54,9 @@ impl Session {
         for Pending { message, routes, receipt, .. } in &work.messages {
             self.count_if_unroutable(routes, message);
             self.outlet.count_committed(message.bytes());
-            receipt.iter().for_each(|receipt| self.outlet.put_receipt(receipt));
+            if let Some(receipt) = receipt {
+                self.outlet.put_receipt(receipt);
+            }
             reactor::yield_if_needed().await;
         }
         let acknowledged = settlements[0].1.iter().filter(|(_, it)| *it == Settlement::Acknowledge);

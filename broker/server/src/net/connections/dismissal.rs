@@ -5,9 +5,9 @@
 //! therefore first has the other nodes hold their responses. It then closes only its sending side, directly behind a
 //! response. A request that crosses the close is still served, but gets no response.
 //!
-//! A transactional call sends FindCoordinator and AddPartitionsToTxn before the batches of each node. These can queue
+//! A transactional call sends `FindCoordinator` and `AddPartitionsToTxn` before the batches of each node. These can queue
 //! behind a held Produce response of the same call, which would delay the stopping node's batches until after the close.
-//! The shard therefore waits until no node sees such requests, and has only EndTxn responses held meanwhile.
+//! The shard therefore waits until no node sees such requests, and has only `EndTxn` responses held meanwhile.
 
 use std::rc::{Rc, Weak};
 
@@ -84,7 +84,7 @@ impl Connections {
         }
     }
 
-    /// Returns until when an EndTxn response to `peer` must wait, if it must.
+    /// Returns until when an `EndTxn` response to `peer` must wait, if it must.
     pub fn hold_for_transaction_end(&self, peer: &Peer) -> Option<Instant> {
         hold_until(peer, self.ends_held_until.get())
     }
