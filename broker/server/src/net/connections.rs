@@ -219,7 +219,7 @@ pub struct Connections {
     stopping: Cell<bool>,
     /// Until when `EndTxn` responses to the producers whose batches are forwarded wait for the dismissal by another node.
     ends_held_until: Cell<Instant>,
-    /// The same for their Produce responses.
+    /// Until when the Produce responses to these producers wait.
     batches_held_until: Cell<Instant>,
 }
 

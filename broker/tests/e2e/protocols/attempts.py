@@ -76,7 +76,7 @@ class Attempts:
         with self.lock:
             for target, order, name in self.outputs:
                 if name not in self.attempts or order not in self.attempts[name].orders:
-                    problems["outputs that nobody has sent"].append(f"{order} {name} in {target}")
+                    problems["outputs that no worker has sent"].append(f"{order} {name} in {target}")
             for name, attempt in self.attempts.items():
                 copies = self.copies(name)
                 if attempt.outcome == COMMITTED and not all(copies):

@@ -32,7 +32,7 @@ impl<T> ClassicGroup<T> {
         }
     }
 
-    /// Returns the selected topics to which the members subscribe, including those that wait for a rebalance. Of a group
+    /// Returns the selected topics to which the members subscribe, including the members that wait for a rebalance. Of a group
     /// whose subscriptions are too large to parse, only the first members count.
     pub(crate) fn topics_among<'a>(&self, selection: &'a TopicSelection) -> Vec<&'a Str> {
         if self.members.is_empty() || !self.uses_consumer_protocol() {

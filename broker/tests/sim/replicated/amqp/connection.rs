@@ -49,7 +49,7 @@ pub(crate) struct Incoming {
     pub(super) body: Vec<u8>,
 }
 
-/// What a client learns from `tx.commit`. The connection must be dropped unless the commit has succeeded.
+/// The outcome that a client learns from `tx.commit`. The connection must be dropped unless the commit has succeeded.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) enum CommitOutcome {
     Committed,

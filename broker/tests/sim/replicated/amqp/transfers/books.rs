@@ -58,7 +58,7 @@ pub(super) struct Transaction {
     has_taken_effect: bool,
 }
 
-/// What the client of a transaction knows.
+/// The outcome of a transaction, as its client knows it.
 #[derive(Clone, Copy, Default, PartialEq, Debug)]
 pub(super) enum State {
     /// The client has not sent `tx.commit`, and may never do so.
@@ -140,12 +140,15 @@ impl Books {
             self.spent.get(coin).is_some_and(|id| self.transactions[*id].rejected.contains(coin))
         };
         if let Some(coin) = self.dead_letters.iter().find(|coin| !is_rejected(coin)) {
-            return Err(format!("{coin:?} has a dead letter without a rejection: {:?}", self.takers(*coin)));
+            return Err(format!(
+                "{coin:?} has a dead letter without a rejection: {:?}",
+                self.spenders(*coin)
+            ));
         }
         let missing: BTreeSet<Coin> = self.coins().filter(|coin| !self.spent.contains_key(coin)).collect();
         if !self.may_be_withdrawn(&missing) {
-            let takers: Vec<_> = missing.iter().take(3).map(|coin| (coin, self.takers(*coin))).collect();
-            return Err(format!("{} coins are lost or locked, such as {takers:?}", missing.len()));
+            let spenders: Vec<_> = missing.iter().take(3).map(|coin| (coin, self.spenders(*coin))).collect();
+            return Err(format!("{} coins are lost or locked, such as {spenders:?}", missing.len()));
         }
         self.check_total(&missing)
     }
@@ -186,7 +189,7 @@ impl Books {
     }
 
     /// Returns the transactions that have tried to spend a coin.
-    fn takers(&self, coin: Coin) -> Vec<(usize, &Transaction)> {
+    fn spenders(&self, coin: Coin) -> Vec<(usize, &Transaction)> {
         self.transactions.iter().enumerate().filter(|(_, it)| it.inputs.contains(&coin)).collect()
     }
 
@@ -222,7 +225,7 @@ impl Books {
     /// whether those have taken effect.
     fn may_be_withdrawn(&self, coins: &BTreeSet<Coin>) -> bool {
         let Some(first) = coins.first() else { return true };
-        self.takers(*first).into_iter().any(|(_, transaction)| {
+        self.spenders(*first).into_iter().any(|(_, transaction)| {
             let mut others = coins.clone();
             transaction.outputs.is_empty()
                 && transaction.state == State::Ended(CommitOutcome::Unknown)
