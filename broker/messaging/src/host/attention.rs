@@ -136,7 +136,7 @@ impl<'a> Pass<'a> {
             let (subject, detail) = match blamed {
                 Some((queue, cause)) => (subject_of(queue), cause.to_string()),
                 None => {
-                    (subject_of(queue), "its share coordinator or an MQTT session is unavailable".to_owned())
+                    (subject_of(queue), "they wait for MQTT sessions, which are unavailable or lack space, or for the share coordinator".to_owned())
                 }
             };
             let finding = Finding::new(Symptom::CommitWaiting, subject, "", self.now_ms - waiting_ms, 1);
