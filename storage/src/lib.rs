@@ -170,7 +170,7 @@ pub use recovery::{RecoveryReport, append_bytes_max, new_shard_bytes};
 pub use resharding::{begin_reshard, reshard};
 pub use retention::{RetentionLimit, RetentionOutcome};
 pub use shard_state::SyncProbe;
-pub use shard_state::handle::Log;
+pub use shard_state::handle::{ExpectedLag, Log};
 pub use shard_state::metrics::StoreStats;
 pub use shard_state::removals::Removal;
 pub use skip_corrupt::first_readable;

@@ -61,6 +61,8 @@ impl WriteLoad {
 pub(crate) struct LaggingReads {
     first_at: Instant,
     ends_at: Instant,
+    /// The number of readers that count as lagging whether or not they read.
+    expected_readers: u32,
 }
 
 impl LaggingReads {
@@ -69,12 +71,19 @@ impl LaggingReads {
         Self {
             first_at: if now < self.ends_at { self.first_at } else { now },
             ends_at: now + LAGGING_READS_HOLD,
+            ..self
         }
     }
 
+    /// Returns the state after `change` more readers are expected.
+    pub(crate) fn with_expected(self, change: i32) -> Self {
+        Self { expected_readers: self.expected_readers.saturating_add_signed(change), ..self }
+    }
+
     fn has_reader(self, now: Instant) -> bool {
-        now < self.ends_at
-            && self.ends_at.since(self.first_at) >= LAGGING_READS_HOLD + LAGGING_READS_DURATION_MIN
+        self.expected_readers > 0
+            || now < self.ends_at
+                && self.ends_at.since(self.first_at) >= LAGGING_READS_HOLD + LAGGING_READS_DURATION_MIN
     }
 }
 

@@ -30,6 +30,15 @@ pub(crate) enum Visibility {
     Flushed,
 }
 
+/// A reader that is likely to fall behind. While it exists, the log's new records go through the page cache.
+pub struct ExpectedLag(Rc<LogCell>);
+
+impl Drop for ExpectedLag {
+    fn drop(&mut self) {
+        self.0.lagging_reads.update(|reads| reads.with_expected(-1));
+    }
+}
+
 impl Log {
     /// Creates a handle for the broker's own use.
     pub(crate) fn new(store: &Rc<StoreInner>, cell: Rc<LogCell>) -> Log {
@@ -47,6 +56,13 @@ impl Log {
     #[must_use]
     pub fn with_uncommitted(&self) -> Log {
         Log { visibility: Visibility::Flushed, ..self.clone() }
+    }
+
+    /// Announces a reader that lets a backlog build up before it reads, as a queue does.
+    #[must_use]
+    pub fn expect_lag(&self) -> ExpectedLag {
+        self.cell.lagging_reads.update(|reads| reads.with_expected(1));
+        ExpectedLag(Rc::clone(&self.cell))
     }
 
     /// Returns the log's id.

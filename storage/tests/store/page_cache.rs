@@ -99,6 +99,10 @@ fn busy_shard_writes_directly_except_for_a_lagging_reader() {
         assert!(direct_percent(&unread, 400, false).await >= 50);
         assert_eq!(direct_percent(&lagging, 40, true).await, 0);
         assert_eq!(direct_percent(&unread, 40, false).await, 100);
+        let lag = unread.expect_lag();
+        assert_eq!(direct_percent(&unread, 40, false).await, 0);
+        drop(lag);
+        assert_eq!(direct_percent(&unread, 40, false).await, 100);
         assert!(is_file_range(&read_ten(&lagging, 50).await));
         reactor::sleep(Duration::from_secs(5)).await;
         assert_eq!(direct_percent(&unread, 20, false).await, 0);

@@ -87,6 +87,7 @@ pub struct Queue {
     pub(super) charged_bytes: Cell<usize>,
     group_size: Rc<GroupSize>,
     shard_bytes: Rc<PooledUsage>,
+    _lag: storage::ExpectedLag,
 }
 
 impl Queue {
@@ -114,6 +115,7 @@ impl Queue {
             discards: DiscardCounter::new(&context.shard, &group, partition.id.topic),
             group_size: features.queues.group_sizes.of(&name),
             watch: Watch::new(machine.depth(0).dead),
+            _lag: partition.log.expect_lag(),
             name,
             group,
             driver,
