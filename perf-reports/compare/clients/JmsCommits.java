@@ -12,8 +12,8 @@ import org.apache.qpid.jms.JmsQueue;
 /**
  * Transacted sessions of Qpid JMS, with its defaults, that receive one message and send one in each transaction.
  *
- * <p>One JVM serves all samples, so that it stays warm. Each line of its input is a sample: SESSIONS CONNECTIONS COMMITS
- * PORT... It prints "start" and a line of JSON around the measured commits, and "end" once the queues are empty again.
+ * <p>One JVM serves all samples, so that it stays warm. Each line of its input is MODE SESSIONS COMMITS PORT... commit
+ * prints "warmed up" and a line of JSON around the measured commits. drain then checks and empties the queues.
  */
 public class JmsCommits {
     private static final Queue INPUT = new JmsQueue("input"), OUTPUT = new JmsQueue("output");
@@ -22,6 +22,8 @@ public class JmsCommits {
     private static final int PREFETCH = 1000;
     private static final int BATCH_MESSAGES = 500;
     private static final long TIMEOUT_MS = 60_000;
+    /** One for each session. They stay open until the drain, so that closing them is not measured. */
+    private static final List<Connection> connections = new ArrayList<>();
 
     public static void main(String[] arguments) throws Exception {
         Thread.setDefaultUncaughtExceptionHandler((thread, error) -> {
@@ -29,24 +31,28 @@ public class JmsCommits {
             System.exit(1);
         });
         for (var input = new Scanner(System.in); input.hasNextLine(); ) {
-            int[] numbers = Arrays.stream(input.nextLine().split(" ")).mapToInt(Integer::parseInt).toArray();
-            int sessions = numbers[0], commits = numbers[2], spare = (sessions + 1) * PREFETCH;
-            int[] ports = Arrays.copyOfRange(numbers, 3, numbers.length);
+            String[] words = input.nextLine().split(" ");
+            int[] numbers = Arrays.stream(words).skip(1).mapToInt(Integer::parseInt).toArray();
+            int sessions = numbers[0], commits = numbers[1], spare = (sessions + 1) * PREFETCH;
+            int[] ports = Arrays.copyOfRange(numbers, 2, numbers.length);
             try (var connection = connect(ports[0])) {
                 var session = connection.createSession(Session.SESSION_TRANSACTED);
-                fill(session, commits + spare);
-                var connections = new ArrayList<Connection>();
-                for (int index = 0; index < numbers[1]; index++) {
-                    connections.add(connect(ports[index % ports.length]));
+                if (words[0].equals("commit")) {
+                    fill(session, commits + spare);
+                    for (int index = 0; index < sessions; index++) {
+                        connections.add(connect(ports[index % ports.length]));
+                    }
+                    measure(commits);
+                    continue;
                 }
-                measure(connections, sessions, commits);
                 for (var each : connections) {
                     each.close();
                 }
+                connections.clear();
                 drain(session, INPUT, spare);
                 drain(session, OUTPUT, commits);
             }
-            System.out.println("end");
+            System.out.println("{}");
         }
     }
 
@@ -56,13 +62,13 @@ public class JmsCommits {
         return connection;
     }
 
-    private static void measure(List<Connection> connections, int sessions, int commits) throws Exception {
+    private static void measure(int commits) throws Exception {
         var latenciesNs = new long[commits];
         var next = new AtomicInteger();
-        var done = new CountDownLatch(sessions);
+        var done = new CountDownLatch(connections.size());
         var threads = new ArrayList<Thread>();
-        for (int index = 0; index < sessions; index++) {
-            var session = connections.get(index % connections.size()).createSession(Session.SESSION_TRANSACTED);
+        for (var connection : connections) {
+            var session = connection.createSession(Session.SESSION_TRANSACTED);
             var consumer = session.createConsumer(INPUT);
             var producer = session.createProducer(OUTPUT);
             threads.add(new Thread(() -> {
@@ -82,14 +88,16 @@ public class JmsCommits {
         }
         // The consumers fill their prefetch buffers.
         Thread.sleep(500);
-        System.out.println("start");
+        System.out.println("warmed up");
         long startNs = System.nanoTime();
         threads.forEach(Thread::start);
         done.await();
         double seconds = (System.nanoTime() - startNs) / 1e9;
         Arrays.sort(latenciesNs);
-        System.out.printf(Locale.ROOT, "{\"transactions_per_s\": %.1f, \"p50_ms\": %.4f, \"p99_ms\": %.4f}%n",
-                commits / seconds, latenciesNs[commits / 2] / 1e6, latenciesNs[(int) (commits * 0.99)] / 1e6);
+        System.out.printf(Locale.ROOT,
+                "{\"records\": %d, \"bytes\": %d, \"seconds\": %.6f, \"p50_ms\": %.4f, \"p99_ms\": %.4f}%n",
+                commits, (long) commits * BODY.length, seconds,
+                latenciesNs[commits / 2] / 1e6, latenciesNs[(int) (commits * 0.99)] / 1e6);
     }
 
     private static void fill(Session session, int count) throws JMSException {

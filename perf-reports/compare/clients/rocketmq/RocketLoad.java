@@ -5,17 +5,19 @@ import java.util.Collections;
 import java.util.List;
 import java.util.Locale;
 import java.util.Scanner;
+import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
-import java.util.concurrent.Semaphore;
+import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicLong;
-import java.util.concurrent.atomic.AtomicReference;
 import java.util.concurrent.locks.LockSupport;
+import java.util.function.IntFunction;
+import java.util.function.LongSupplier;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
 import org.apache.rocketmq.client.exception.MQBrokerException;
@@ -31,23 +33,21 @@ import org.apache.rocketmq.common.message.MessageExt;
 /**
  * A load generator for RocketMQ. It prints its results as one line of JSON.
  *
- * <p>Usage: RocketLoad NAME_SERVER MODE TOPIC RECORDS SIZE ARGUMENT WARM_UP|TIME
+ * <p>Each line of standard input is a load, so that this JVM stays warm: NAME_SERVER MODE TOPIC RECORDS SIZE ARGUMENT
+ * WARM_UP
  *
- * <p>produce sends batches of ARGUMENT messages from several threads, and consume reads batches of ARGUMENT. latency
- * sends ARGUMENT messages per second, and measures from each intended send time until delivery. All three first warm up
- * this JVM and the broker's with WARM_UP messages, and then print a line that says so. schedule sends messages that are
- * due at random times from TIME to ARGUMENT milliseconds later.
- *
- * <p>sync, callbacks and batches keep ARGUMENT sends in flight for TIME milliseconds, or until RECORDS messages are sent.
- *
- * <p>Without arguments, it runs the arguments on each line of standard input, so that this JVM stays warm.
+ * <p>produce sends batches of ARGUMENT messages from several threads, sync sends single messages with a tag and a key
+ * from ARGUMENT threads, and consume reads batches of ARGUMENT. latency sends ARGUMENT messages per second, and timers
+ * sends messages that are due at random times within ARGUMENT milliseconds. Both measure from each intended time until
+ * delivery. All modes first warm up both JVMs with WARM_UP messages, and then print a line that says so.
  */
 public class RocketLoad {
     static final String WARMED_UP = "warmed up";
     static final int SENDERS = 8;
-    static final int TIMED_BATCH = 32;
     static final int SEND_ATTEMPTS = 20;
-    static final int SENDS_IN_FLIGHT = 256;
+    static final int TIMER_SENDERS = 32;
+    /** RocketMQ delivers a delayed message up to this much early. */
+    static final long TIMER_PRECISION_MS = 1000;
 
     /** Shuts down the clients of the current load. */
     static final List<Runnable> cleanups = new ArrayList<>();
@@ -104,15 +104,15 @@ public class RocketLoad {
     }
 
     /** Sends at least the given number of messages as fast as possible, and returns the latency of each batch. */
-    static long[] flood(DefaultMQProducer producer, String topic, int records, int size, int batch) throws Exception {
+    static long[] flood(DefaultMQProducer producer, int records, int batch, int senders, IntFunction<Message> message)
+            throws Exception {
         long[] latencies = new long[(records + batch - 1) / batch];
         AtomicInteger next = new AtomicInteger();
-        byte[] body = new byte[size];
         Callable<Void> sender = () -> {
             for (int index = next.getAndIncrement(); index < latencies.length; index = next.getAndIncrement()) {
                 List<Message> messages = new ArrayList<>(batch);
                 for (int i = 0; i < batch; i++) {
-                    messages.add(new Message(topic, body));
+                    messages.add(message.apply(index * batch + i));
                 }
                 long sent = System.nanoTime();
                 sendBatch(producer, messages);
@@ -120,94 +120,23 @@ public class RocketLoad {
             }
             return null;
         };
-        for (Future<Void> result : Executors.newCachedThreadPool().invokeAll(Collections.nCopies(SENDERS, sender))) {
+        var threads = Executors.newCachedThreadPool();
+        cleanups.add(threads::shutdown);
+        for (Future<Void> result : threads.invokeAll(Collections.nCopies(senders, sender))) {
             result.get();
         }
         return latencies;
     }
 
-    static void produce(String[] arguments, int records, int size, int batch) throws Exception {
+    static void produce(String[] arguments, int records, int batch, int senders, IntFunction<Message> message)
+            throws Exception {
         DefaultMQProducer producer = producer(arguments);
-        flood(producer, arguments[2], Integer.parseInt(arguments[6]), size, batch);
+        flood(producer, Integer.parseInt(arguments[6]), batch, senders, message);
         System.out.println(WARMED_UP);
         long started = System.nanoTime();
-        long[] latencies = flood(producer, arguments[2], records, size, batch);
+        long[] latencies = flood(producer, records, batch, senders, message);
         int sent = latencies.length * batch;
-        print(sent, (long) sent * size, System.nanoTime() - started, percentiles(latencies));
-    }
-
-    /** Runs the mode sync, callbacks or batches. */
-    static void timed(String[] arguments, int recordsMax, int size, int inFlight) throws Exception {
-        DefaultMQProducer producer = producer(arguments);
-        boolean hasCallbacks = arguments[1].equals("callbacks");
-        int batch = arguments[1].equals("batches") ? TIMED_BATCH : 1;
-        // Half of the body is random, so that compression halves it.
-        byte[] random = new byte[size / 2];
-        ThreadLocalRandom.current().nextBytes(random);
-        byte[] body = Arrays.copyOf(random, size);
-        long[] latencies = new long[recordsMax / batch];
-        AtomicInteger next = new AtomicInteger();
-        AtomicReference<Throwable> failure = new AtomicReference<>();
-        Semaphore window = new Semaphore(inFlight);
-        sendBatch(producer, List.of(new Message(arguments[2], body)));
-        System.out.println(WARMED_UP);
-        long started = System.nanoTime();
-        long duration = TimeUnit.MILLISECONDS.toNanos(Long.parseLong(arguments[6]));
-        Callable<Void> sender = () -> {
-            while (System.nanoTime() - started < duration) {
-                int index = next.getAndIncrement();
-                if (index >= latencies.length) {
-                    break;
-                }
-                List<Message> messages = new ArrayList<>(batch);
-                for (int i = 0; i < batch; i++) {
-                    messages.add(new Message(arguments[2], "created", "order-" + (index * batch + i), body));
-                }
-                window.acquire();
-                long sent = System.nanoTime();
-                Runnable complete = () -> {
-                    latencies[index] = System.nanoTime() - sent;
-                    window.release();
-                };
-                if (hasCallbacks) {
-                    producer.send(messages.get(0), callback(complete, failure));
-                } else {
-                    sendBatch(producer, messages);
-                    complete.run();
-                }
-            }
-            return null;
-        };
-        var threads = Executors.newCachedThreadPool();
-        cleanups.add(threads::shutdown);
-        for (Future<Void> result : threads.invokeAll(Collections.nCopies(hasCallbacks ? 1 : inFlight, sender))) {
-            result.get();
-        }
-        window.acquire(inFlight);
-        long elapsed = System.nanoTime() - started;
-        if (failure.get() != null) {
-            throw new IllegalStateException(failure.get());
-        }
-        int sends = Math.min(next.get(), latencies.length);
-        print(sends * batch, (long) sends * batch * size, elapsed, percentiles(Arrays.copyOf(latencies, sends)));
-    }
-
-    static SendCallback callback(Runnable complete, AtomicReference<Throwable> failure) {
-        return new SendCallback() {
-            @Override
-            public void onSuccess(SendResult result) {
-                if (result.getSendStatus() != SendStatus.SEND_OK) {
-                    failure.set(new IllegalStateException("the broker responded with " + result.getSendStatus()));
-                }
-                complete.run();
-            }
-
-            @Override
-            public void onException(Throwable error) {
-                failure.set(error);
-                complete.run();
-            }
-        };
+        print(sent, (long) sent * message.apply(0).getBody().length, System.nanoTime() - started, percentiles(latencies));
     }
 
     static void consume(String[] arguments, int records, int batch) throws Exception {
@@ -298,7 +227,8 @@ public class RocketLoad {
             send(producer, arguments[2], 10, size, 100, failed);
             sent += 10;
         }
-        sent += flood(producer, arguments[2], Integer.parseInt(arguments[6]), size, 1).length;
+        IntFunction<Message> message = number -> new Message(arguments[2], new byte[size]);
+        sent += flood(producer, Integer.parseInt(arguments[6]), 1, SENDERS, message).length;
         send(producer, arguments[2], records / 8, size, rate, failed);
         sent += records / 8;
         for (int i = 0; i < 3000 && warmUpReceived.get() + failed.get() < sent; i++) {
@@ -325,38 +255,57 @@ public class RocketLoad {
         return extraFields;
     }
 
-    static void schedule(String[] arguments, int records, int size, int spreadMs) throws Exception {
+    static void timers(String[] arguments, int records, int size, int spreadMs) throws Exception {
+        BlockingQueue<Long> lateness = new LinkedBlockingQueue<>();
+        consumer(arguments, 32, messages -> {
+            long nowMs = System.currentTimeMillis();
+            for (MessageExt message : messages) {
+                long lateMs = nowMs - ByteBuffer.wrap(message.getBody()).getLong();
+                lateness.add(TimeUnit.MILLISECONDS.toNanos(Math.max(0, lateMs)));
+            }
+        });
         DefaultMQProducer producer = producer(arguments);
-        long firstMs = Long.parseLong(arguments[6]);
-        Semaphore inFlight = new Semaphore(SENDS_IN_FLIGHT);
-        AtomicInteger failed = new AtomicInteger();
-        long started = System.nanoTime();
-        // RocketMQ does not accept delayed messages in batches. A busy broker rejects some, which are sent again.
-        for (int left = records; left > 0; left = failed.getAndSet(0)) {
-            for (int i = 0; i < left; i++) {
-                Message message = new Message(arguments[2], new byte[size]);
-                message.setDeliverTimeMs(firstMs + ThreadLocalRandom.current().nextInt(spreadMs + 1));
-                inFlight.acquire();
-                producer.send(message, new SendCallback() {
-                    @Override
-                    public void onSuccess(SendResult result) {
-                        inFlight.release();
-                    }
-
-                    @Override
-                    public void onException(Throwable error) {
-                        failed.incrementAndGet();
-                        inFlight.release();
-                    }
-                });
-            }
-            inFlight.acquire(SENDS_IN_FLIGHT);
-            inFlight.release(SENDS_IN_FLIGHT);
-            if (failed.get() == left) {
-                throw new IllegalStateException("the broker rejected all " + left + " messages");
-            }
+        int warmUp = Integer.parseInt(arguments[6]);
+        long warmUpMs = System.currentTimeMillis();
+        schedule(producer, arguments[2], warmUp, size, () -> System.currentTimeMillis() + 2 * TIMER_PRECISION_MS);
+        // The warm-up shows how long scheduling takes.
+        long leadMs = (System.currentTimeMillis() - warmUpMs) * 3 / 2 * records / warmUp + 3 * TIMER_PRECISION_MS;
+        take(lateness, warmUp);
+        long firstMs = (System.currentTimeMillis() + leadMs) / TIMER_PRECISION_MS * TIMER_PRECISION_MS;
+        LongSupplier dueMs = () -> firstMs + ThreadLocalRandom.current().nextInt(spreadMs + 1);
+        schedule(producer, arguments[2], records, size, dueMs);
+        long waitMs = firstMs - TIMER_PRECISION_MS - System.currentTimeMillis();
+        if (waitMs < 0) {
+            throw new IllegalStateException("the timers were due before all were scheduled");
         }
-        print(records, (long) records * size, System.nanoTime() - started, "");
+        Thread.sleep(waitMs);
+        System.out.println(WARMED_UP);
+        long started = System.nanoTime();
+        long[] latencies = take(lateness, records);
+        print(records, (long) records * size, System.nanoTime() - started, percentiles(latencies));
+    }
+
+    /** Sends delayed messages, each carrying its due time. RocketMQ does not accept them in batches. */
+    static void schedule(DefaultMQProducer producer, String topic, int records, int size, LongSupplier dueMs)
+            throws Exception {
+        flood(producer, records, 1, TIMER_SENDERS, number -> {
+            long due = dueMs.getAsLong();
+            Message message = new Message(topic, ByteBuffer.allocate(size).putLong(due).array());
+            message.setDeliverTimeMs(due);
+            return message;
+        });
+    }
+
+    static long[] take(BlockingQueue<Long> queue, int count) throws InterruptedException {
+        long[] values = new long[count];
+        for (int index = 0; index < count; index++) {
+            Long value = queue.poll(60, TimeUnit.SECONDS);
+            if (value == null) {
+                throw new IllegalStateException(index + " of " + count + " records arrived");
+            }
+            values[index] = value;
+        }
+        return values;
     }
 
     static void print(int records, long bytes, long nanoseconds, String extraFields) {
@@ -365,34 +314,29 @@ public class RocketLoad {
     }
 
     public static void main(String[] arguments) {
-        if (arguments.length > 0) {
-            run(arguments);
-        } else {
-            new Scanner(System.in).useDelimiter("\n").forEachRemaining(line -> run(line.split(" ")));
-        }
+        new Scanner(System.in).useDelimiter("\n").forEachRemaining(line -> run(line.split(" ")));
         // Exit without waiting for the client threads.
         System.exit(0);
     }
 
     static void run(String[] arguments) {
         if (arguments.length != 7) {
-            System.err.println("usage: RocketLoad NAME_SERVER MODE TOPIC RECORDS SIZE ARGUMENT WARM_UP|TIME");
+            System.err.println("expected NAME_SERVER MODE TOPIC RECORDS SIZE ARGUMENT WARM_UP");
             System.exit(2);
         }
         int records = Integer.parseInt(arguments[3]);
         int size = Integer.parseInt(arguments[4]);
         int argument = Integer.parseInt(arguments[5]);
+        String topic = arguments[2];
+        byte[] body = new byte[size];
         try {
-            if (arguments[1].equals("produce")) {
-                produce(arguments, records, size, argument);
-            } else if (arguments[1].equals("consume")) {
-                consume(arguments, records, argument);
-            } else if (arguments[1].equals("schedule")) {
-                schedule(arguments, records, size, argument);
-            } else if (List.of("sync", "callbacks", "batches").contains(arguments[1])) {
-                timed(arguments, records, size, argument);
-            } else {
-                latency(arguments, records, size, argument);
+            switch (arguments[1]) {
+                case "produce" -> produce(arguments, records, argument, SENDERS, number -> new Message(topic, body));
+                case "sync" -> produce(arguments, records, 1, argument,
+                        number -> new Message(topic, "created", "order-" + number, body));
+                case "consume" -> consume(arguments, records, argument);
+                case "timers" -> timers(arguments, records, size, argument);
+                default -> latency(arguments, records, size, argument);
             }
         } catch (Exception error) {
             System.err.println(error);

@@ -1,4 +1,4 @@
-"""Corelane and Kafka on a device with slow syncs, and as three-node clusters with and without TLS."""
+"""Corelane and Kafka on a device with slow syncs, with TLS, and as three-node clusters."""
 
 import secrets
 import shutil
@@ -8,7 +8,7 @@ from testkit import certificates
 
 from . import slow_disk
 from .kafka import Corelane, Kafka
-from .peer import CLUSTER, PARALLEL_DISK, SLOW_DISK, TLS_CLUSTER
+from .peer import CLUSTER, PARALLEL_DISK, SLOW_DISK, TLS, TLS_CLUSTER
 
 TLS_PORT_OFFSET = 2
 
@@ -57,10 +57,10 @@ class Cluster:
         time.sleep(1.5)
 
 
-class TlsCluster(Cluster):
-    """Three nodes that replicate and serve the Java client over TLS. A plaintext listener serves the set-up."""
+class Tls:
+    """Nodes that replicate and serve the Java client over TLS. A plaintext listener serves the set-up."""
 
-    deployment = TLS_CLUSTER
+    deployment = TLS
 
     def create_node(self, port):
         node = super().create_node(port)
@@ -127,13 +127,21 @@ class KafkaCluster(Cluster, Kafka):
         super().prepare()
 
 
-class CorelaneTlsCluster(TlsCluster, CorelaneCluster):
+class CorelaneTls(Tls, Corelane):
     pass
 
 
-class KafkaTlsCluster(TlsCluster, KafkaCluster):
+class KafkaTls(Tls, Kafka):
     pass
 
 
-CORELANE_DEPLOYMENTS = (CorelaneOnSlowDisk, CorelaneOnParallelDisk, CorelaneCluster, CorelaneTlsCluster)
-KAFKA_DEPLOYMENTS = (KafkaOnSlowDisk, KafkaOnParallelDisk, KafkaCluster, KafkaTlsCluster)
+class CorelaneTlsCluster(Tls, CorelaneCluster):
+    deployment = TLS_CLUSTER
+
+
+class KafkaTlsCluster(Tls, KafkaCluster):
+    deployment = TLS_CLUSTER
+
+
+CORELANE_DEPLOYMENTS = (CorelaneOnSlowDisk, CorelaneOnParallelDisk, CorelaneTls, CorelaneCluster, CorelaneTlsCluster)
+KAFKA_DEPLOYMENTS = (KafkaOnSlowDisk, KafkaOnParallelDisk, KafkaTls, KafkaCluster, KafkaTlsCluster)

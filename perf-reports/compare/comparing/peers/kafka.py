@@ -21,6 +21,7 @@ FSYNC_EVERY_APPEND = {"log.flush.interval.messages": 1}
 QUICK_GROUPS = {"group.initial.rebalance.delay.ms": 200}
 # By default, Kafka deletes no files in its first 30 seconds, so it would delete the warm-up's during a sample.
 PROMPT_DELETION = {"log.initial.task.delay.ms": 0}
+ONE_SHARE_REPLICA = {"share.coordinator.state.topic.replication.factor": 1, "share.coordinator.state.topic.min.isr": 1}
 IDEMPOTENT = ["acks=all", "linger.ms=5", "batch.size=16384", "enable.idempotence=true"]
 ADMIN_PORT_OFFSET = 1
 # A JVM fills the heap that it is given, so the rows that compare memory use the one of kafka-server-start.sh.
@@ -199,7 +200,7 @@ class Kafka(KafkaProtocolPeer):
     heap = "4g"
 
     def create_node(self, port):
-        settings = QUICK_GROUPS | PROMPT_DELETION | (FSYNC_EVERY_APPEND if self.durable else {})
+        settings = QUICK_GROUPS | PROMPT_DELETION | ONE_SHARE_REPLICA | (FSYNC_EVERY_APPEND if self.durable else {})
         return servers.Kafka(self.config.work, port, self.release, settings)
 
     def configure(self, workload_names):

@@ -52,6 +52,7 @@ COLUMNS = [
 ]
 # The metrics that get a chart and a ratio to Corelane, by workload. They are also searched for Corelane's losses.
 LATENCY_ROWS = [workload.name for workload in WORKLOADS if workload.probed]
+LATENCY_ROWS += ["timers", "timers-scattered", "jms-1", "jms-replicated-1"]
 CHARTED = {
     "start": ["s"],
     "memory": ["start_mb"],
@@ -64,6 +65,7 @@ CHARTED = {
 CHARTED_BY_DEFAULT = ["rec_s", "cpu_s_per_million"]
 # The metrics to leave out of each table. The throughput of end-to-end is an input, not a result.
 HIDDEN_FOR_LATENCY = ["s", "rec_s", "MB_s", "cpu_s_per_gb", "kernel_cpu_s_per_gb", "mean_ms", "zero_copy_percent"]
+HIDDEN_FOR_LATENCY += [f"pass_{number}_cpu_s_per_gb" for number in (1, 2, 3)]
 HIDDEN = {"start": [], **dict.fromkeys(LATENCY_ROWS, HIDDEN_FOR_LATENCY)}
 HIDDEN_BY_DEFAULT = "s max_ms commit_p99_ms commit_max_ms long_polls preempted_polls device_written_mb".split()
 # Left out where all brokers run, because few of their clients count requests. The run files have them.
@@ -100,7 +102,7 @@ LEGEND = [
 ]
 INTRODUCTION = [
     "Each round runs every broker, and every second round reverses their order. A broker runs alone on the machine. "
-    "RabbitMQ is compared with corelane-amqp, which has the same client. "
+    "RabbitMQ and RocketMQ are compared with corelane-amqp and corelane-rocketmq, which have the same clients. "
     "Ratios are Corelane's value divided by the other broker's, so a ratio above 1 favors Corelane for throughput, "
     "and a ratio below 1 favors it for CPU, time and memory.",
     "Broker CPU is user plus system time, per 10⁹ bytes of payload or per million records. It includes the kernel's "
@@ -142,8 +144,12 @@ CLIENT_NOTES = {
     "nats": "NATS: clients/nats, which uses the official Go library, with 1,000 publishes in flight.",
     "rabbitmq": "RabbitMQ and corelane-amqp: clients/amqp, which uses RabbitMQ's Go library, with one queue, one "
     "publisher with up to 1,000 unconfirmed messages, and one consumer that acknowledges 100 messages at a time.",
-    "rocketmq": "RocketMQ: clients/rocketmq, which uses its Java library, with eight threads and 100 KB batches, and a "
-    "consumer that acknowledges every batch. RocketMQ maps its files, so its RSS includes page cache.",
+    "rocketmq": "RocketMQ and corelane-rocketmq: clients/rocketmq, which uses RocketMQ's Java library, with eight "
+    "threads and 100 KB batches, and a consumer that acknowledges every batch. RocketMQ maps its files, so its RSS "
+    "includes page cache. The latency of a timer runs from its due time to the consumer, and its CPU time excludes the "
+    "scheduling. RocketMQ delivers up to a second early, which counts as no latency.",
+    "artemis": "JMS rows: clients/JmsCommits.java, with Qpid JMS at its defaults, one connection per session and "
+    "persistent messages of 1 KiB. A record is a transaction, and the latency is that of its commit.",
 }
 
 
@@ -189,7 +195,7 @@ def add_variant(report, variant, description, commands, baseline=None, is_durabl
 def add_run(report, run, round_id, commit):
     """Adds the samples and failures of a PeerRun, replacing local paths with placeholders."""
     peer = run.peer
-    program = peer.name.removesuffix("-amqp")
+    program = peer.name.partition("-")[0]
     placeholders = {peer.config.work: "WORK", getattr(peer, "loadgen", None): "loadgen", peer.binary: program}
 
     def hide_paths(text):

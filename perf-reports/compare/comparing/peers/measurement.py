@@ -60,7 +60,14 @@ def memory_mb(pids, field="VmRSS"):
     return sum(host.memory_mb(pid, field) for pid in pids)
 
 
-def execute(load, on_warmed_up=lambda: None):
+def execute(load):
+    """Runs a load and its check without measuring them."""
+    run_command(load)
+    if load.check:
+        run_command(load.check)
+
+
+def run_command(load, on_warmed_up=lambda: None):
     """Runs the load's command and returns its output. A resident client calls `on_warmed_up` once it is ready."""
     if load.client:
         return load.client.run(load.command[1:], on_warmed_up)
@@ -144,7 +151,7 @@ def measure(peer, load, settle_seconds=0, probed=False):
         scrape_before = peer.scrape()
         starts = [Counters(pids, device)]
         with in_background(load.background):
-            text = execute(load, lambda: starts.append(Counters(pids, device, load.client)))
+            text = run_command(load, lambda: starts.append(Counters(pids, device, load.client)))
         before = starts[-1]
         wall, steal = time.monotonic() - before.time, before.steal_timer.metrics()
         probed_figures = probe.stop() if probe else {}
@@ -200,6 +207,8 @@ def measure(peer, load, settle_seconds=0, probed=False):
     if requests := metrics.get("requests"):
         counts.update(records=records, cpu_us=(cpu - jit) * 1e6)
         metrics.update({f"{name}_per_request": count / requests for name, count in counts.items()})
+    if load.check:
+        run_command(load.check)
     return metrics
 
 
@@ -211,7 +220,7 @@ def combine(passes):
     totals += ["broker_cpu_s", "client_cpu_s", "other_cpu_s", "long_polls", "preempted_polls", "page_reports"]
     rules = dict.fromkeys(totals, sum) | dict.fromkeys(["rec_s", "MB_s"], statistics.harmonic_mean)
     rules |= dict.fromkeys(["peak_mb", "commit_max_ms"], max) | {"broker_metrics": list}
-    rules |= dict.fromkeys(["rss_mb", "page_cache_mb"], lambda values: values[-1])
+    rules |= dict.fromkeys(["rss_mb", "page_cache_mb", "latency_from"], lambda values: values[-1])
     metrics = {name: rules.get(name, statistics.mean)([each.get(name, 0) for each in passes]) for name in passes[0]}
     for number, each in enumerate(passes, 1):
         metrics.update({f"pass_{number}_{name}": each[name] for name in ("cpu_s_per_gb", "read_mb")})

@@ -23,9 +23,11 @@ LOAD_TIMEOUT_SECONDS = 150
 
 # The deployments that workloads run on.
 STANDALONE, SLOW_DISK, TLS_CLUSTER = "standalone", "slow-disk", "tls-cluster"
-PARALLEL_DISK, CLUSTER = "parallel-disk", "cluster"
+PARALLEL_DISK, CLUSTER, TLS, JMS, JMS_CLUSTER = "parallel-disk", "cluster", "tls", "jms", "jms-cluster"
 
-REPORT_ORDER = ("corelane", "kafka", "pulsar", "redis-streams", "nats", "rocketmq", "corelane-amqp", "rabbitmq")
+REPORT_ORDER = (
+    "corelane kafka pulsar redis-streams nats artemis corelane-rocketmq rocketmq corelane-amqp rabbitmq"
+).split()
 
 
 class PeerError(Exception):
@@ -59,6 +61,8 @@ class Load:
     warm_up_records: int = 0
     # Another Load, which runs for as long as this one and is not measured.
     background: object = None
+    # Another Load, which runs afterwards, is not measured, and fails if this one has left a wrong result.
+    check: object = None
 
 
 def process_tree(pids):
@@ -92,7 +96,7 @@ class Peer:
     conditions = {}
     # Whether the recommended settings already fsync before each acknowledgement, so that there is no durable variant.
     is_durable_by_default = False
-    # Whether the peer runs only the workloads that name it, which are those with one default Java client.
+    # Whether the peer runs only the workloads that name it, which have a Java client.
     java_only = False
     # Whether the broker gets any load before the measured one.
     warms_up = True

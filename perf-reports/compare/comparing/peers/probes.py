@@ -180,7 +180,7 @@ def amqp(port, queue, kind):
 
 # --- RocketMQ
 
-SEND_MESSAGE, UPDATE_TOPIC, GET_MAX_OFFSET = 10, 17, 30
+SEND_MESSAGE, UPDATE_TOPIC = 10, 17
 READ_WRITE = "6"
 
 
@@ -215,12 +215,6 @@ def rocketmq_send(port, topic):
         "unitMode": "false",
     }
     rocketmq(port, SEND_MESSAGE, {**names, **extra, "batch": "false"}, b"first")
-
-
-def rocketmq_message_count(port, topic, queues):
-    """Returns the number of messages in a topic."""
-    requests = ({"topic": topic, "queueId": str(queue)} for queue in range(queues))
-    return sum(int(rocketmq(port, GET_MAX_OFFSET, fields)["offset"]) for fields in requests)
 
 
 @contextlib.contextmanager

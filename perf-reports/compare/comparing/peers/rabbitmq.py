@@ -77,6 +77,7 @@ class CorelaneAmqp(AmqpPeer):
         self.broker = servers.Corelane(config.work, config.port + 1, self.binary, Corelane.options)
         self.broker.data = self.data
         self.broker.add_listener("AMQP", config.port)
+        self.nodes = [self.broker]
 
     def version(self):
         return self.broker.version()

@@ -1,4 +1,4 @@
-"""Apache RocketMQ, driven by clients/rocketmq.
+"""Apache RocketMQ and Corelane's RocketMQ listener, both driven by clients/rocketmq.
 
 The name server and the broker run in a network namespace, because one of their ports cannot be bound to loopback only.
 """
@@ -8,9 +8,10 @@ import shutil
 import subprocess
 import time
 
-from testkit import packages
+from testkit import packages, servers
 
 from . import clients, parse, probes
+from .kafka import Corelane
 from .peer import KIB, PARTITIONS, Load, Peer, PeerError
 
 RELEASE = "5.5.0"
@@ -20,11 +21,6 @@ NAME_SERVER_PORT, BROKER_PORT = 9876, 10911
 BATCH_BYTES, CONSUME_BATCH = 100_000, 32
 # The messages with which each workload warms up the broker and the client after the start.
 WARM_UP_RECORDS = {"end-to-end": 50_000, "produce-1k": 2_000_000, "consume": 300_000, "produce-100b": 1_000_000}
-# Keeps the broker registered with the name server while the `rocketmq` script suspends both.
-NO_IDLE_TIMEOUTS = """serverChannelMaxIdleTimeSeconds=86400
-clientChannelMaxIdleTimeSeconds=86400
-scanNotActiveBrokerInterval=86400000
-"""
 
 CONFIGURATION = """brokerClusterName=compare
 brokerName=broker
@@ -46,6 +42,8 @@ osPageCacheBusyTimeOutMills=30000
 
 class RocketMq(Peer):
     name = "rocketmq"
+    baseline = "corelane-rocketmq"
+    broker_port = BROKER_PORT
     recommended_settings = "flushDiskType=ASYNC_FLUSH (the default), 4 GB heap: acknowledges from the page cache"
     durable_settings = "flushDiskType=SYNC_FLUSH, 4 GB heap: fsync before each acknowledgement"
     records = {"produce-1k": (250_000, 200_000), "consume": (150_000, 150_000), "produce-100b": (700_000, 500_000)}
@@ -86,9 +84,9 @@ class RocketMq(Peer):
     def prepare(self):
         flush = "SYNC_FLUSH" if self.durable else "ASYNC_FLUSH"
         text = CONFIGURATION.format(port=BROKER_PORT, name_server=NAME_SERVER_PORT, data=self.data, flush=flush)
-        (self.directory / "broker.conf").write_text(text + NO_IDLE_TIMEOUTS, encoding="ascii")
+        (self.directory / "broker.conf").write_text(text, encoding="ascii")
         (self.directory / "names.conf").write_text(
-            f"listenPort={NAME_SERVER_PORT}\nbindAddress=127.0.0.1\n{NO_IDLE_TIMEOUTS}", encoding="ascii"
+            f"listenPort={NAME_SERVER_PORT}\nbindAddress=127.0.0.1\n", encoding="ascii"
         )
 
     def spawn(self):
@@ -101,8 +99,8 @@ class RocketMq(Peer):
 
     def send_first_message(self):
         with probes.network_namespace(self.network):
-            probes.rocketmq_create_topic(BROKER_PORT, "first", 1)
-            probes.rocketmq_send(BROKER_PORT, "first")
+            probes.rocketmq_create_topic(self.broker_port, "first", 1)
+            probes.rocketmq_send(self.broker_port, "first")
 
     def warm_ups(self, workloads):
         """Returns nothing, because each load has its own warm-up."""
@@ -111,15 +109,15 @@ class RocketMq(Peer):
     def prepare_workload(self, workload):
         if workload != "consume":
             with probes.network_namespace(self.network):
-                probes.rocketmq_create_topic(BROKER_PORT, workload, PARTITIONS)
+                probes.rocketmq_create_topic(self.broker_port, workload, PARTITIONS)
             time.sleep(0.5)
 
-    def load(self, mode, workload, records, size, argument):
+    def load(self, mode, workload, records, size, argument, warm_up=None):
         topic = "produce-1k" if mode == "consume" else workload
-        warm_up = self.scaled(WARM_UP_RECORDS[workload])
+        warm_up = self.scaled(warm_up or WARM_UP_RECORDS[workload])
         return Load(
             ["RocketLoad", f"127.0.0.1:{NAME_SERVER_PORT}", mode, topic, records, size, argument, warm_up],
-            lambda text: parse.bundled_client(text, size, mode == "latency"),
+            lambda text: parse.bundled_client(text, size, mode in ("latency", "timers")),
             size,
             client=self.latency_client if mode == "latency" else self.client,
             warm_up_records=warm_up,
@@ -144,3 +142,29 @@ class RocketMq(Peer):
         super().wipe()
         if os.path.exists(f"/run/netns/{self.network}"):
             subprocess.run(["ip", "netns", "delete", self.network], capture_output=True, check=False)
+
+
+class CorelaneRocketMq(RocketMq):
+    """Runs in a network namespace too, so that both brokers have the same client and network."""
+
+    name = "corelane-rocketmq"
+    baseline = None
+    recommended_settings = "RocketMQ listener: fsync before each acknowledgement"
+    broker_port = NAME_SERVER_PORT
+
+    def __init__(self, config):
+        super().__init__(config)
+        self.binary = Corelane.binary
+        self.broker = servers.Corelane(config.work, config.port, self.binary, Corelane.options)
+        self.broker.data = self.data
+        self.broker.add_listener("ROCKETMQ", self.broker_port)
+        self.nodes = [self.broker]
+
+    def version(self):
+        return self.broker.version()
+
+    def prepare(self):
+        """Writes nothing, because all settings are on the command line."""
+
+    def spawn(self):
+        self.launch(["ip", "netns", "exec", self.network, *self.broker.command()])

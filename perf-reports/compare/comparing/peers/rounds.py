@@ -13,6 +13,7 @@ from testkit.protocol import ProtocolError
 
 from .. import host, script
 from .deployments import CORELANE_DEPLOYMENTS, KAFKA_DEPLOYMENTS
+from .jms import CORELANE_JMS_DEPLOYMENTS, Artemis
 from .kafka import Corelane, Kafka
 from .measurement import combine, execute, measure, memory_mb
 from .nats import Nats
@@ -20,11 +21,18 @@ from .peer import PeerConfig, PeerError
 from .pulsar import Pulsar
 from .rabbitmq import CorelaneAmqp, RabbitMq
 from .redis import Redis
-from .rocketmq import RocketMq
+from .rocketmq import CorelaneRocketMq, RocketMq
 from .workloads import SETTLE_SECONDS, WORKLOADS
 
-PEERS = {peer.name: peer for peer in (Kafka, Pulsar, Redis, Nats, RabbitMq, RocketMq)}
-DEFAULT_PEERS = "kafka,pulsar,nats,rocketmq,rabbitmq"
+PEERS = {peer.name: peer for peer in (Kafka, Pulsar, Redis, Nats, RabbitMq, RocketMq, Artemis)}
+# The variants and deployments of Corelane that run only beside a peer, by that peer's name.
+COUNTERPARTS = {
+    Kafka.name: CORELANE_DEPLOYMENTS,
+    RabbitMq.name: (CorelaneAmqp,),
+    RocketMq.name: (CorelaneRocketMq,),
+    Artemis.name: CORELANE_JMS_DEPLOYMENTS,
+}
+DEFAULT_PEERS = "kafka,pulsar,nats,rocketmq,rabbitmq,artemis"
 WRITEBACK_SECONDS = 1
 ERRORS = (PeerError, packages.PackageError, ProtocolError, OSError)
 LOGGED_METRICS = "s start_mb rec_s MB_s cpu_s_per_million p50_ms p99_ms peak_mb jit_percent stolen_percent".split()
@@ -173,11 +181,9 @@ class Comparison:
         for index, name in enumerate(args.peers):
             if not PEERS[name].is_durable_by_default:
                 self.peers[name].append(PEERS[name](config(2 * index + 3), durable=True))
-        if RabbitMq.name in self.peers:
-            self.peers[RabbitMq.name].insert(0, CorelaneAmqp(config(1)))
+            # Only one broker runs at a time, so these share their ports.
+            self.peers[name][:0] = [peer(config(1)) for peer in COUNTERPARTS.get(name, ())]
         if Kafka.name in self.peers:
-            # These run after the standalone brokers have stopped, and reuse their ports.
-            self.peers[Kafka.name] += [peer(config(1)) for peer in CORELANE_DEPLOYMENTS]
             self.peers[Kafka.name] += [peer(config(0)) for peer in KAFKA_DEPLOYMENTS]
         # The reason why a peer could not be set up, by its name.
         self.unavailable = {}

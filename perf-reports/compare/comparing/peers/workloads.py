@@ -1,13 +1,14 @@
 """The rows of the published report, in the order in which they run. `versions --published` runs them too."""
 
 import dataclasses
+import itertools
 import time
 from typing import Callable
 
 from ..workloads import BATCHED, RANDOM_PARTITIONS, UNBATCHED
-from .measurement import execute
+from .measurement import execute, until_compiled
 from .peer import CLUSTER, END_TO_END_RATE, KIB, PARALLEL_DISK, PARTITIONS, SLOW_DISK, STANDALONE, TLS_CLUSTER
-from .peer import Load, Peer
+from .peer import END_TO_END_SECONDS, JMS, JMS_CLUSTER, TLS, Load, Peer
 
 SETTLE_SECONDS = 2
 LAG_SECONDS = 5
@@ -19,6 +20,8 @@ JAVA_RECORDS, IDEMPOTENT_RECORDS, DURABLE_KAFKA_RECORDS = 2_000_000, 1_000_000, 
 BOTH = ("corelane", "kafka")
 ALL_KAFKA = (*BOTH, "kafka-durable")
 ALL_JAVA = (*ALL_KAFKA, "pulsar")
+AMQP = ("corelane-amqp", "rabbitmq", "rabbitmq-durable")
+ROCKETMQ = ("corelane-rocketmq", "rocketmq", "rocketmq-durable")
 
 
 @dataclasses.dataclass
@@ -67,11 +70,11 @@ def java_producers(name, title, count, records, variants=BOTH, deployment=STANDA
     return Workload(name, title, create_load, (), variants, "java", deployment, writes=True)
 
 
-def java_consumers(topic, title, count, records, variants=BOTH):
+def java_consumers(topic, title, count, records, variants=BOTH, deployment=STANDALONE):
     def create_load(peer):
         return peer.java("consume", topic, count, limited(peer, records))
 
-    return Workload(f"{topic}-consume", title, create_load, (topic,), variants, "java")
+    return Workload(f"{topic}-consume", title, create_load, (topic,), variants, "java", deployment)
 
 
 def end_to_end(peer):
@@ -128,6 +131,47 @@ def beside_cold(peer):
 def many_partitions(peer):
     peer.create_topic("partitions-5000", 5000)
     return peer.rkperf("produce", "partitions-5000", peer.scaled(400_000), KIB, 0, *BATCHED, *RANDOM_PARTITIONS)
+
+
+def loadgen_row(name, title, command, records, options, **fields):
+    """Returns a row that runs a command of loadgen. A warm broker has rehearsed it with a quarter of the records."""
+
+    def create_load(peer):
+        def load(topic, count):
+            return peer.load(topic, command, "--records", peer.scaled(count), "--size", KIB, *options.split(), size=KIB)
+
+        if peer.warms_up:
+            topics = (f"warm-up-{name}-{number}" for number in itertools.count())
+            for rehearsal in until_compiled(peer.pids(), lambda: [load(next(topics), records / 4)]):
+                execute(rehearsal)
+        return load(name, records)
+
+    return Workload(name, title, create_load, variants=BOTH, **fields)
+
+
+def transactions(producers, records):
+    options = f"--transactional-id-prefix load- --transaction-every 100 --threads {producers} --linger-ms 5"
+    title = f"Transactions of 100 records of 1 KiB, {producers} at a time"
+    return loadgen_row(f"transactions-{producers}", title, "produce", records, options, writes=True)
+
+
+def rocketmq_row(name, title, mode, records, size, argument, **fields):
+    """Returns a row that runs a mode of clients/rocketmq, after a warm-up with as many messages."""
+
+    def create_load(peer):
+        return peer.load(mode, name, peer.scaled(records), size, argument, warm_up=records)
+
+    return Workload(name, title, create_load, variants=ROCKETMQ, **fields)
+
+
+def jms_rows(name, condition, deployment):
+    def row(sessions, title, create_load):
+        title = f"JMS transactions that acknowledge and send one message, {title}{condition}"
+        return Workload(f"{name}-{sessions}", title, create_load, (), ("corelane", "artemis"), "jms", deployment)
+
+    # One session's latency depends on whether its node leads the queues, so the row is the mean over all nodes.
+    yield row(1, "one session", lambda peer: [peer.commits(1, 6000, [port]) for port in peer.amqp_ports])
+    yield row(16, "16 sessions", lambda peer: peer.commits(16, 30_000, peer.amqp_ports))
 
 
 WORKLOADS = [
@@ -219,6 +263,38 @@ WORKLOADS = [
         client="librdkafka",
         writes=True,
     ),
+    transactions(1, 100_000),
+    transactions(6, 500_000),
+    loadgen_row(
+        "share-group",
+        "Four consumers of a share group drain a backlog; CPU includes producing it",
+        "queue",
+        500_000,
+        "--backlog --linger-ms 5",
+    ),
+    loadgen_row(
+        "share-group-latency",
+        f"End-to-end latency of a share group at {END_TO_END_RATE:,} records/s",
+        "queue",
+        END_TO_END_RATE * END_TO_END_SECONDS,
+        f"--rate {END_TO_END_RATE}",
+        probed=True,
+    ),
+    Workload(
+        "amqp-single",
+        "AMQP 0-9-1, one unconfirmed message at a time",
+        lambda peer: peer.load("produce", "amqp-single", peer.scaled(10_000), KIB, 1),
+        variants=AMQP,
+        writes=True,
+    ),
+    rocketmq_row("rocketmq-1", "RocketMQ, one synchronous sender", "sync", 20_000, KIB, 1, writes=True),
+    rocketmq_row("rocketmq-64", "RocketMQ, 64 synchronous senders", "sync", 200_000, KIB, 64, writes=True),
+    rocketmq_row("timers", "Delayed messages of 100 B that are all due at once", "timers", 100_000, 100, 0),
+    rocketmq_row("timers-scattered", "The same, due at random times within 10 s", "timers", 100_000, 100, 10_000),
+    *jms_rows("jms", "", JMS),
+    *jms_rows("jms-replicated", ", three nodes", JMS_CLUSTER),
+    java_producers("tls", "One Java producer with default settings, TLS", 1, 600_000, deployment=TLS),
+    java_consumers("tls", "One Java consumer with default settings, TLS", 1, 600_000, deployment=TLS),
     idempotent("slow-sync", ", 1 ms syncs", deployment=SLOW_DISK),
     idempotent("slow-sync-async", ", 1 ms syncs, durability=async", "async", SLOW_DISK),
     java_producers(
@@ -231,6 +307,15 @@ WORKLOADS = [
         1,
         600_000,
         deployment=CLUSTER,
+    ),
+    loadgen_row(
+        "replicated-latency",
+        f"End-to-end latency at {END_TO_END_RATE:,} records/s, three replicas on one machine",
+        "latency",
+        END_TO_END_RATE * END_TO_END_SECONDS,
+        f"--rate {END_TO_END_RATE}",
+        deployment=CLUSTER,
+        probed=True,
     ),
     java_producers(
         "replicated-tls",
