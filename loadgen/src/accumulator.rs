@@ -493,6 +493,7 @@ mod tests {
             keys: KeyDistribution::None,
             headers: headers.parse().unwrap(),
             compressibility: None,
+            repetition: crate::payload::Repetition::None,
         };
         RecordSource::new(shape, 1, (0, 1), 0)
     }

@@ -1,7 +1,9 @@
 //! Command-line arguments. The parts of a scenario use the same commands and options, so these definitions
 //! serve both.
 
+mod checks;
 mod cluster;
+mod group;
 mod invocation;
 mod output;
 mod parse;
@@ -16,6 +18,7 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 pub(crate) use cluster::{ClusterArgs, TargetArgs};
+pub(crate) use group::GroupArgs;
 pub(crate) use invocation::{Invocation, commands_and_options};
 pub(crate) use output::OutputArgs;
 pub(crate) use queue::QueueArgs;
@@ -70,6 +73,16 @@ pub(crate) struct ProduceArgs {
     pub(crate) target: TargetArgs,
     #[command(flatten)]
     pub(crate) write: WriteArgs,
+    /// Use this many topics, named TOPIC-0, TOPIC-1 and so on, instead of one.
+    #[arg(long, value_name = "N", value_parser = parse::count)]
+    pub(crate) topics: Option<usize>,
+    /// Producers per topic. Each has its own connections and writes to all partitions; without keys, it fills
+    /// a batch before it moves on, like the Java client. By default, the threads divide the partitions.
+    #[arg(long, value_name = "N", value_parser = parse::count)]
+    pub(crate) producers: Option<usize>,
+    /// Write the intended send time into the first 16 bytes of each value, for `consume --end-to-end`.
+    #[arg(long)]
+    pub(crate) end_to_end: bool,
     /// Use an idempotent producer.
     #[arg(long)]
     pub(crate) idempotent: bool,
@@ -87,6 +100,11 @@ pub(crate) struct ConsumeArgs {
     pub(crate) target: TargetArgs,
     #[command(flatten)]
     pub(crate) read: ReadArgs,
+    /// Use this many topics, named TOPIC-0, TOPIC-1 and so on, instead of one.
+    #[arg(long, value_name = "N", value_parser = parse::count)]
+    pub(crate) topics: Option<usize>,
+    #[command(flatten)]
+    pub(crate) group: GroupArgs,
     /// Stop after this many records. By default, stop at the end offsets that the partitions had at startup.
     #[arg(long)]
     pub(crate) records: Option<u64>,
@@ -99,6 +117,18 @@ pub(crate) struct ConsumeArgs {
     /// Maximum records per second, to simulate a slow consumer; 0 means unlimited.
     #[arg(long, default_value_t = 0.0, value_parser = parse::rate)]
     pub(crate) rate: f64,
+    /// Measure the latency of the records of `produce --end-to-end`. Across hosts, it includes the difference
+    /// of their clocks.
+    #[arg(long)]
+    pub(crate) end_to_end: bool,
+    /// Pause after the warm-up until each group lags by this many records, then catch up. --seconds counts from
+    /// when the backlog is drained.
+    #[arg(long, value_name = "N", conflicts_with_all = ["records", "rate"])]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) backlog_records: Option<u64>,
+    /// The fraction of the backlog after which it counts as drained. The last 1,000 records may always remain.
+    #[arg(long, default_value_t = 1.0, value_name = "FRACTION", value_parser = parse::fraction)]
+    pub(crate) drain_ratio: f64,
     /// Verify the CRC of every batch.
     #[arg(long)]
     pub(crate) check_crcs: bool,

@@ -15,13 +15,19 @@ use crate::args::Command;
 use crate::client::ClientError;
 use crate::part::Context;
 use crate::report::Report;
+use crate::topic_set::TopicSet;
 
 /// Runs a command and returns its report.
 pub(crate) fn run(command: &Command, context: &Context) -> Result<Report, ClientError> {
+    let topics = || match &context.topics {
+        Some(topics) => Ok(topics.clone()),
+        None => TopicSet::prepare(command, &context.link.stop)?
+            .ok_or_else(|| ClientError::Usage(format!("{} has no topics", command.name()))),
+    };
     match command {
-        Command::Produce(args) => produce::run(args, context),
-        Command::Consume(args) => consume::run(args, context),
-        Command::Latency(args) => latency::run(args, context),
+        Command::Produce(args) => produce::run(args, &topics()?, context),
+        Command::Consume(args) => consume::run(args, &topics()?, context),
+        Command::Latency(args) => latency::run(args, &topics()?, context),
         Command::Verify(args) => verify::run(args, context),
         Command::Soak(args) => soak::run(args, context),
         Command::Queue(args) => queue::run(args, context),

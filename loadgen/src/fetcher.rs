@@ -63,7 +63,6 @@ pub(crate) struct Fetcher {
     /// The in-flight request to each leader. Empty while disconnected.
     pending: VecDeque<(Rc<Connection>, PendingResponse<FetchRequest>)>,
     failing_since: Option<Instant>,
-    requests: u64,
     failures: u64,
 }
 
@@ -94,7 +93,6 @@ impl Fetcher {
             positions,
             pending: VecDeque::new(),
             failing_since: None,
-            requests: 0,
             failures: 0,
         }
     }
@@ -112,11 +110,6 @@ impl Fetcher {
     /// Returns whether every partition has reached its end offset.
     pub(crate) fn is_done(&self) -> bool {
         self.positions.is_empty()
-    }
-
-    /// Returns the number of responses received so far.
-    pub(crate) fn requests(&self) -> u64 {
-        self.requests
     }
 
     /// Returns the number of failed requests that were retried.
@@ -175,7 +168,6 @@ impl Fetcher {
             let address = connection.address().to_owned();
             Err(ClientError::Timeout { address, context: "Fetch".to_owned() })
         })?;
-        self.requests += 1;
         let fetched = self.process_response(response)?;
         self.positions.retain(|position| position.next_offset < position.end);
         if self.send(connection).await.is_err() {
@@ -255,7 +247,8 @@ impl Fetcher {
                 );
                 return Err(ClientError::broker(context, data.error_code, None));
             }
-            position.high_watermark = data.high_watermark;
+            // A response that waited for a slow consumer is older than the last refresh of the lag.
+            position.high_watermark = position.high_watermark.max(data.high_watermark);
             let Records::Bytes(parts) = data.records else { continue };
             let mut fetched = FetchedPartition {
                 partition: data.partition_index,

@@ -1,8 +1,8 @@
 //! A consumer group member that uses the classic protocol: it joins, syncs, heartbeats, rejoins on rebalances
 //! and leaves.
 //!
-//! The member consumes no records, because only group coordination is measured. The group leader assigns
-//! partitions round-robin.
+//! `groups` runs members that consume nothing, to measure coordination alone, and [`crate::consumer`] drives
+//! members that consume. The group leader assigns partitions round-robin.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -12,18 +12,16 @@ use bytes::Bytes;
 use reactor::Instant;
 use reactor::sync::Notify;
 use wire::kafka::consumer_protocol::{self, Assignment, NamedPartitions, Subscription};
-use wire::kafka::find_coordinator::FindCoordinatorRequest;
 use wire::kafka::heartbeat::HeartbeatRequest;
 use wire::kafka::join_group::{
     JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse, JoinGroupResponseMember,
 };
 use wire::kafka::leave_group::{LeaveGroupRequest, MemberIdentity};
-use wire::kafka::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
+use wire::kafka::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse};
 use wire::kafka::{ErrorCode, Str};
-use wire_client::brokers::coordinator_address;
 
-use crate::client::{ClientError, ConnectConfig, Connection};
-use crate::limits::RETRY_BACKOFF;
+use crate::client::{ClientError, Cluster, Connection};
+use crate::limits::{RESPONSE_BYTES_MAX, RETRY_BACKOFF};
 use crate::tally::Tally;
 
 /// Name of the latency from the first member's join until all members of a new group have assignments. It is
@@ -40,7 +38,6 @@ const PROTOCOL_TYPE: &str = "consumer";
 /// Settings shared by all members.
 #[derive(Clone, Debug)]
 pub(crate) struct MemberSettings {
-    pub(crate) connect_config: ConnectConfig,
     pub(crate) topic: String,
     pub(crate) partitions: usize,
     pub(crate) heartbeat_interval: Duration,
@@ -123,79 +120,69 @@ impl LeaveSignal {
 
 /// A running group member.
 pub(crate) struct Member {
+    cluster: Rc<Cluster>,
     settings: Rc<MemberSettings>,
     group: Rc<Group>,
     tally: Rc<Tally>,
-    leave_signal: Rc<LeaveSignal>,
     id: RefCell<Str>,
 }
 
 /// The generation that a member has joined.
-struct Membership {
-    generation: i32,
+pub(crate) struct Membership {
+    pub(crate) generation: i32,
+    pub(crate) member_id: Str,
+    pub(crate) partitions: Vec<i32>,
 }
 
 impl Member {
     pub(crate) fn new(
+        cluster: Rc<Cluster>,
         settings: Rc<MemberSettings>,
         group: Rc<Group>,
         tally: Rc<Tally>,
-        leave_signal: Rc<LeaveSignal>,
     ) -> Self {
-        Self { settings, group, tally, leave_signal, id: RefCell::new(Str::from_static("")) }
+        Self { cluster, settings, group, tally, id: RefCell::new(Str::from_static("")) }
     }
 
     /// Joins the group and heartbeats until the leave signal is set or the run ends, then leaves.
-    pub(crate) async fn run(self) -> Result<(), ClientError> {
-        let connection = self.connect_to_coordinator().await?;
+    pub(crate) async fn run(self, leave_signal: Rc<LeaveSignal>) -> Result<(), ClientError> {
+        let mut connection = self.connect_to_coordinator().await?;
         let (started, is_new_group) = (reactor::now(), !self.group.is_formed());
-        let mut joined = self.join(&connection).await?;
+        let mut joined = self.join(&mut connection).await?;
         if !is_new_group {
             self.tally.record(JOIN, started.elapsed(), 1);
         }
-        while !self.leave_signal.requested.get() {
-            let signaled =
-                reactor::timeout(self.settings.heartbeat_interval, self.leave_signal.notify.notified());
+        while !leave_signal.requested.get() {
+            let signaled = reactor::timeout(self.settings.heartbeat_interval, leave_signal.notify.notified());
             // Send a heartbeat only if the wait timed out. Otherwise the member must leave.
             if !matches!(self.tally.unless_stopped(signaled).await, Some(Err(_))) {
                 break;
             }
             if !self.heartbeat(&connection, &joined).await? {
-                joined = self.join(&connection).await?;
+                joined = self.join(&mut connection).await?;
             }
         }
         self.leave(&connection).await
     }
 
     /// Finds the group coordinator and connects to it, retrying until the timeout expires.
-    async fn connect_to_coordinator(&self) -> Result<Connection, ClientError> {
-        let bootstrap =
-            Connection::open(&self.settings.connect_config.bootstrap, &self.settings.connect_config.security)
-                .await?;
-        let is_v4_or_later = bootstrap.version::<FindCoordinatorRequest>()? >= 4;
-        let name = Str::from(self.group.name.as_str());
-        let request = FindCoordinatorRequest {
-            key: if is_v4_or_later { Str::default() } else { name.clone() },
-            coordinator_keys: if is_v4_or_later { vec![name] } else { Vec::new() },
-            ..FindCoordinatorRequest::default()
-        };
-        let started = reactor::now();
+    pub(crate) async fn connect_to_coordinator(&self) -> Result<Connection, ClientError> {
+        let (started, name) = (reactor::now(), Str::from(self.group.name.as_str()));
         loop {
-            let response = bootstrap.call_with_timeout(self.settings.timeout, &request).await?;
+            let connected = self.cluster.connect_to_group_coordinator(&name).await;
             self.tally.count_request();
-            let code = match coordinator_address(&response) {
-                Ok(address) => {
-                    return Connection::open(&address, &self.settings.connect_config.security).await;
+            match connected {
+                Err(ClientError::Broker { code, .. }) => {
+                    self.back_off("cannot find the coordinator of group", code, started).await?;
                 }
-                Err(code) => code,
-            };
-            self.back_off("cannot find the coordinator of group", code, started).await?;
+                done => return done,
+            }
         }
     }
 
     /// Runs `JoinGroup` and `SyncGroup`, and repeats them until a generation lasts long enough to complete
-    /// both.
-    async fn join(&self, connection: &Connection) -> Result<Membership, ClientError> {
+    /// both. Replaces `connection` if the coordinator has moved.
+    pub(crate) async fn join(&self, connection: &mut Connection) -> Result<Membership, ClientError> {
         let started = reactor::now();
         loop {
             let response = self.send_join_group(connection).await?;
@@ -211,14 +198,20 @@ impl Member {
             }
             if code != 0 {
                 self.back_off("cannot join group", code, started).await?;
+                if code == ErrorCode::NotCoordinator.code() {
+                    *connection = self.connect_to_coordinator().await?;
+                }
                 continue;
             }
             let is_leader = response.leader == *self.id.borrow();
             let members = is_leader.then_some(response.members.len());
-            let code = self.sync(connection, &response, is_leader).await?;
+            let SyncGroupResponse { error_code: code, assignment, .. } =
+                self.sync(connection, &response, is_leader).await?;
             if code == 0 {
                 self.group.on_assigned(response.generation_id, members, &self.tally);
-                return Ok(Membership { generation: response.generation_id });
+                let (member_id, partitions) =
+                    (self.id.borrow().clone(), self.assigned_partitions(assignment)?);
+                return Ok(Membership { generation: response.generation_id, member_id, partitions });
             }
             if code != ErrorCode::RebalanceInProgress.code() {
                 self.back_off("cannot sync group", code, started).await?;
@@ -251,7 +244,7 @@ impl Member {
         connection: &Connection,
         joined: &JoinGroupResponse,
         is_leader: bool,
-    ) -> Result<i16, ClientError> {
+    ) -> Result<SyncGroupResponse, ClientError> {
         let members: &[JoinGroupResponseMember] = if is_leader { &joined.members } else { &[] };
         let assignment = |(index, member): (usize, &JoinGroupResponseMember)| SyncGroupRequestAssignment {
             member_id: member.member_id.clone(),
@@ -269,11 +262,37 @@ impl Member {
         let timeout = self.settings.timeout + Duration::from_millis(self.settings.session_timeout_ms as u64);
         let response = connection.call_with_timeout(timeout, &request).await?;
         self.tally.count_request();
-        Ok(response.error_code)
+        Ok(response)
+    }
+
+    fn assigned_partitions(&self, assignment: Bytes) -> Result<Vec<i32>, ClientError> {
+        if assignment.is_empty() {
+            return Ok(Vec::new());
+        }
+        let assignment: Assignment =
+            consumer_protocol::decode(assignment, RESPONSE_BYTES_MAX).map_err(|error| {
+                ClientError::Corrupt(format!("assignment in group {}: {error}", self.group.name))
+            })?;
+        let mut partitions = Vec::new();
+        for assigned in assignment.topics {
+            if assigned.topic.as_str() != self.settings.topic {
+                let message = format!(
+                    "group {} also consumes topic {}; use another group",
+                    self.group.name, assigned.topic
+                );
+                return Err(ClientError::Usage(message));
+            }
+            partitions.extend(assigned.partitions);
+        }
+        Ok(partitions)
     }
 
     /// Sends a heartbeat. Returns `false` if the member must rejoin.
-    async fn heartbeat(&self, connection: &Connection, joined: &Membership) -> Result<bool, ClientError> {
+    pub(crate) async fn heartbeat(
+        &self,
+        connection: &Connection,
+        joined: &Membership,
+    ) -> Result<bool, ClientError> {
         let request = HeartbeatRequest {
             group_id: Str::from(self.group.name.as_str()),
             generation_id: joined.generation,
@@ -282,11 +301,9 @@ impl Member {
         };
         let response = connection.call_with_timeout(self.settings.timeout, &request).await?;
         self.tally.count_request();
-        let rejoin_errors =
-            [ErrorCode::RebalanceInProgress, ErrorCode::IllegalGeneration, ErrorCode::UnknownMemberId];
         match response.error_code {
             0 => Ok(true),
-            code if rejoin_errors.iter().any(|known| known.code() == code) => Ok(false),
+            code if requires_rejoin(code) => Ok(false),
             code => Err(ClientError::broker(
                 format!("heartbeat failed for group {}", self.group.name),
                 code,
@@ -295,7 +312,7 @@ impl Member {
         }
     }
 
-    async fn leave(&self, connection: &Connection) -> Result<(), ClientError> {
+    pub(crate) async fn leave(&self, connection: &Connection) -> Result<(), ClientError> {
         let is_v3_or_later = connection.version::<LeaveGroupRequest>()? >= 3;
         let id = self.id.borrow().clone();
         let member = || MemberIdentity { member_id: id.clone(), ..MemberIdentity::default() };
@@ -320,15 +337,19 @@ impl Member {
     async fn back_off(&self, context: &str, code: i16, started: Instant) -> Result<(), ClientError> {
         self.tally.count_error();
         let error = ClientError::broker(format!("{context} {}", self.group.name), code, None);
-        let rejoin_errors =
-            [ErrorCode::RebalanceInProgress, ErrorCode::IllegalGeneration, ErrorCode::UnknownMemberId];
-        let is_retriable = error.is_retriable() || rejoin_errors.iter().any(|known| known.code() == code);
+        let is_retriable = error.is_retriable() || requires_rejoin(code);
         if !is_retriable || started.elapsed() >= self.settings.timeout || self.tally.is_stopping() {
             return Err(error);
         }
         reactor::sleep(RETRY_BACKOFF).await;
         Ok(())
     }
+}
+
+/// Returns whether an error code tells a member to join its group again.
+pub(crate) fn requires_rejoin(code: i16) -> bool {
+    let errors = [ErrorCode::RebalanceInProgress, ErrorCode::IllegalGeneration, ErrorCode::UnknownMemberId];
+    errors.iter().any(|known| known.code() == code)
 }
 
 /// Encodes a subscription to `topic` (`ConsumerProtocolSubscription`, version 0).

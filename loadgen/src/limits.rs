@@ -14,8 +14,14 @@ pub(crate) const OUTBOX_REQUESTS_MAX: usize = 64;
 /// Maximum bytes of record batches per Produce request, like the Java client's `max.request.size`.
 pub(crate) const PRODUCE_REQUEST_BYTES_MAX: usize = 1 << 20;
 
-/// Maximum unacknowledged bytes per thread, like the Java client's `buffer.memory`.
+/// Maximum unacknowledged bytes per producer, like the Java client's `buffer.memory`.
 pub(crate) const UNACKNOWLEDGED_BYTES_MAX: usize = 32 << 20;
+
+/// Maximum unacknowledged bytes of all producers of a thread.
+pub(crate) const THREAD_UNACKNOWLEDGED_BYTES_MAX: usize = 128 << 20;
+
+/// Maximum producers or consumers of a part. Each has its own connections.
+pub(crate) const CLIENTS_MAX: usize = 100_000;
 
 /// Maximum buffers of acknowledged batches that a connection keeps for reuse.
 pub(crate) const SPARE_BUFFERS_MAX: usize = 64;

@@ -8,7 +8,7 @@
 //!    reactor.
 //! 3. The thread's [`producer`] takes send times from [`arrivals`] and contents from [`records`].
 //! 4. [`accumulator`] collects records into batches, and [`sender`] sends them through [`client`] and
-//!    measures their latency. [`fetcher`] consumes them, or [`queue`] does so in a share group.
+//!    measures their latency. [`consumer`] fetches them, or [`queue`] does so in a share group.
 //! 5. Each thread counts into a [`tally`], and the [`recorder`] merges the tallies interval by interval.
 //! 6. The results become a [`report`], its [`summary`] and a [`run_file`].
 //!
@@ -24,6 +24,7 @@ mod backlog;
 mod batch_filter;
 mod client;
 mod commands;
+mod consumer;
 mod distributions;
 mod fetcher;
 mod group_member;
@@ -49,9 +50,12 @@ mod run_file;
 mod scenario;
 mod send_stats;
 mod sender;
+mod settling;
 mod summary;
 mod tally;
+mod team;
 mod threads;
+mod topic_set;
 mod transaction;
 mod usage_series;
 mod usage_source;
@@ -91,7 +95,7 @@ fn execute(invocation: Invocation, command_line: Vec<String>) -> Result<Outcome,
     let name = command.name().to_owned();
     let (parts, scenario) = match command {
         Command::Scenario(args) => {
-            let Scenario { parts, record } = Scenario::read(&args)?;
+            let Scenario { parts, record } = Scenario::read(&args, output.warmup)?;
             if args.check {
                 if output.prints_json() {
                     run_file::print_json(&serde_json::json!({"file": record.file, "parts": parts.len()}))?;
@@ -103,8 +107,15 @@ fn execute(invocation: Invocation, command_line: Vec<String>) -> Result<Outcome,
             (parts, Some(record))
         }
         command => {
-            let part =
-                Part { name: name.clone(), command, settings, after: Vec::new(), delay: Duration::ZERO };
+            let part = Part {
+                name: name.clone(),
+                command,
+                settings,
+                after: Vec::new(),
+                delay: Duration::ZERO,
+                until: Vec::new(),
+            };
+            part.check(output.warmup.unwrap_or(0.0))?;
             (vec![part], None)
         }
     };
@@ -122,6 +133,9 @@ fn print_outcome(outcome: &Outcome, verbose: bool) -> ExitCode {
     }
     if outcome.interrupted {
         eprintln!("loadgen: interrupted; results are partial");
+    }
+    for reason in &outcome.settling.unsettled {
+        eprintln!("loadgen: the run had not settled: {reason}");
     }
     for fault in &outcome.faults {
         eprintln!("loadgen: {fault}");

@@ -92,6 +92,12 @@ impl Scrape {
         })
     }
 
+    /// Returns the number of shards of a Corelane node, or `None` for another broker.
+    pub(crate) fn shards(&self) -> Option<usize> {
+        Some(self.0.keys().filter(|name| name.starts_with("corelane_shard_up{")).count())
+            .filter(|count| *count > 0)
+    }
+
     /// Returns the labels of the first sample whose name ends in `_build_info`.
     pub(crate) fn build_info(&self) -> Option<BTreeMap<String, String>> {
         let is_build = |name: &str| name.split('{').next().is_some_and(|name| name.ends_with("_build_info"));

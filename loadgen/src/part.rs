@@ -1,13 +1,17 @@
 //! A part is one command within a run. A scenario has several parts, and any other command is a run with a
 //! single part.
 
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use crate::args::Command;
 use crate::client::ClientError;
+use crate::payload::WallClock;
 use crate::process::Usage;
 use crate::report::{Report, Rows, WorkTotals};
 use crate::tally::RecorderLink;
+use crate::team::Team;
+use crate::topic_set::TopicSet;
 use crate::usage_source::UsageSource;
 
 /// A part's command and its scheduling constraints.
@@ -18,8 +22,23 @@ pub(crate) struct Part {
     pub(crate) settings: Rows,
     /// Indexes of the parts that must finish before this one starts.
     pub(crate) after: Vec<usize>,
-    /// Additional delay before the start.
+    /// Additional delay before the start. It begins no earlier than the end of the warm-up.
     pub(crate) delay: Duration,
+    /// Indexes of the parts whose end also ends this one.
+    pub(crate) until: Vec<usize>,
+}
+
+impl Part {
+    /// Returns whether the part starts with the run, and thus takes part in its warm-up.
+    pub(crate) fn starts_at_once(&self) -> bool {
+        self.after.is_empty() && self.delay.is_zero()
+    }
+
+    /// Checks the part's options, also against the warm-up of the run.
+    pub(crate) fn check(&self, warmup_s: f64) -> Result<(), ClientError> {
+        self.command.check()?;
+        if warmup_s > 0.0 && self.starts_at_once() { self.command.check_warmup(warmup_s) } else { Ok(()) }
+    }
 }
 
 /// The state of the run that a part needs.
@@ -27,6 +46,10 @@ pub(crate) struct Part {
 pub(crate) struct Context {
     pub(crate) link: RecorderLink,
     pub(crate) seed: u64,
+    pub(crate) team: Team,
+    pub(crate) clock: WallClock,
+    /// The part's topics, if they were prepared before the run.
+    pub(crate) topics: Option<TopicSet>,
     /// The source of the broker's resource usage. `None` if none is configured, or if other parts share the
     /// broker.
     pub(crate) usage_source: Option<UsageSource>,
@@ -34,35 +57,61 @@ pub(crate) struct Context {
     pub(crate) is_only_part: bool,
 }
 
-/// Measures the resource usage of the broker and of loadgen during a part.
+/// Measures the resource usage of the brokers and of loadgen during a part, without its warm-up.
 pub(crate) struct UsageMeter {
-    usage_source: Option<UsageSource>,
+    context: Context,
+    before: Before,
+}
+
+enum Before {
+    Taken(Sample),
+    /// A thread that takes the sample at the end of the warm-up.
+    Pending(JoinHandle<Result<Sample, ClientError>>),
+}
+
+/// The usage so far. Nothing is measured if the run has several parts, because usage cannot be attributed to
+/// one of them.
+struct Sample {
     broker: Option<Usage>,
     client: Option<Usage>,
 }
 
+impl Sample {
+    fn take(context: &Context) -> Result<Self, ClientError> {
+        let broker = context.usage_source.as_ref().map(UsageSource::usage).transpose()?.flatten();
+        let client = context.is_only_part.then(|| Usage::of_process("self")).transpose()?;
+        Ok(Self { broker, client })
+    }
+}
+
 impl UsageMeter {
-    /// Takes the initial samples. Nothing is measured if the run has several parts, because usage cannot be
-    /// attributed to one of them.
     pub(crate) fn start(context: &Context) -> Result<Self, ClientError> {
-        let usage_source = context.usage_source.clone();
-        let broker = match &usage_source {
-            Some(usage_source) => usage_source.usage()?,
-            None => None,
-        };
-        let client = if context.is_only_part { Some(Usage::of_process("self")?) } else { None };
-        Ok(Self { usage_source, broker, client })
+        let mut before = Before::Taken(Sample::take(context)?);
+        if context.is_only_part && context.link.counted_from > reactor::now() {
+            let context = context.clone();
+            before = Before::Pending(thread::spawn(move || {
+                context.link.block_until(context.link.counted_from);
+                Sample::take(&context)
+            }));
+        }
+        Ok(Self { context: context.clone(), before })
     }
 
-    /// Adds the usage since [`UsageMeter::start`] to the report.
+    /// Adds the usage since [`UsageMeter::start`], or since the end of the warm-up, to the report.
     pub(crate) fn stop(self, report: &mut Report, work: WorkTotals) -> Result<(), ClientError> {
-        if let Some((usage_source, before)) = self.usage_source.zip(self.broker)
-            && let Some(after) = usage_source.usage()?
+        let before = match self.before {
+            Before::Taken(sample) => sample,
+            Before::Pending(thread) => {
+                thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?
+            }
+        };
+        let after = Sample::take(&self.context)?;
+        for (name, samples) in
+            [("broker", before.broker.zip(after.broker)), ("client", before.client.zip(after.client))]
         {
-            report.put_usage("broker", before, after, work);
-        }
-        if let Some(client) = self.client {
-            report.put_usage("client", client, Usage::of_process("self")?, work);
+            if let Some((before, after)) = samples {
+                report.put_usage(name, before, after, work);
+            }
         }
         Ok(())
     }

@@ -4,9 +4,12 @@
 //! requested redundancy, and no repeated values. By default the pool contains random capital letters, like
 //! the payloads of `kafka-producer-perf-test`, which compress to a little over half their size. With
 //! `--compressibility`, each block of the pool consists of random bytes followed by zeros.
+//! `--payloads` and `--payload-file` shrink the pool to a few values, which then repeat.
 
 use std::ops::Range;
+use std::time::SystemTime;
 
+use bytes::Bytes;
 use reactor::Instant;
 
 use crate::limits::PAYLOAD_POOL_BYTES;
@@ -19,6 +22,51 @@ pub(crate) const STAMP_BYTES: usize = 16;
 /// a codec's overhead for encoding a run.
 const BLOCK_BYTES: usize = 512;
 
+/// Marks a stamp that holds a wall-clock time, in place of a run ID.
+const WALL_CLOCK_MARK: u64 = u64::from_be_bytes(*b"\0loadgen");
+
+/// Which values repeat.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) enum Repetition {
+    /// None within a batch.
+    #[default]
+    None,
+    /// There are only `count` values of `bytes` each.
+    Values { count: usize, bytes: usize },
+    /// Every value is this one.
+    Constant(Bytes),
+}
+
+/// Converts between this host's monotonic clock and the wall clock, which other hosts share.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WallClock {
+    pub(crate) at: Instant,
+    /// The nanoseconds since the Unix epoch at `at`.
+    pub(crate) unix_ns: u64,
+}
+
+impl WallClock {
+    pub(crate) fn now() -> Self {
+        let unix_ns = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as u64;
+        Self { at: reactor::now(), unix_ns }
+    }
+
+    /// Returns the nanoseconds since the Unix epoch at `instant`.
+    pub(crate) fn unix_ns_at(self, instant: Instant) -> u64 {
+        self.unix_ns.wrapping_add(instant.as_ns().wrapping_sub(self.at.as_ns()))
+    }
+
+    /// Like [`stamp`], but any process can read the time.
+    pub(crate) fn stamp(self, value: &mut [u8], intended: Instant) {
+        stamp(value, WALL_CLOCK_MARK, Instant::from_ns(self.unix_ns_at(intended)));
+    }
+
+    /// Returns the Unix time in nanoseconds that [`WallClock::stamp`] wrote into `value`, if it did.
+    pub(crate) fn read_stamp(value: &[u8]) -> Option<u64> {
+        read_stamp(value, WALL_CLOCK_MARK).map(Instant::as_ns)
+    }
+}
+
 /// A circular buffer of bytes from which record values are taken.
 #[derive(Debug)]
 pub(crate) struct PayloadPool {
@@ -29,18 +77,23 @@ pub(crate) struct PayloadPool {
 impl PayloadPool {
     /// Creates a pool of which about the fraction `compressibility` (0 to 1) can be compressed away, or a
     /// pool of capital letters if it is `None`.
-    pub(crate) fn new(compressibility: Option<f64>, rng: &mut Rng) -> Self {
-        let mut bytes = Vec::with_capacity(PAYLOAD_POOL_BYTES + 8);
-        while bytes.len() < PAYLOAD_POOL_BYTES {
+    pub(crate) fn new(compressibility: Option<f64>, repetition: &Repetition, rng: &mut Rng) -> Self {
+        let (pool_bytes, block_bytes) = match repetition {
+            Repetition::None => (PAYLOAD_POOL_BYTES, BLOCK_BYTES),
+            Repetition::Values { count, bytes } => (count * bytes, *bytes),
+            Repetition::Constant(value) => return Self { bytes: value.to_vec(), position: 0 },
+        };
+        let mut bytes = Vec::with_capacity(pool_bytes + 8);
+        while bytes.len() < pool_bytes {
             let word = rng.next_u64().to_le_bytes();
             match compressibility {
                 None => bytes.extend(word.map(|byte| b'A' + byte % 26)),
                 Some(_) => bytes.extend(word),
             }
         }
-        bytes.truncate(PAYLOAD_POOL_BYTES);
-        let zeros = (compressibility.unwrap_or(0.0) * BLOCK_BYTES as f64) as usize;
-        for block in bytes.chunks_mut(BLOCK_BYTES) {
+        bytes.truncate(pool_bytes);
+        let zeros = (compressibility.unwrap_or(0.0) * block_bytes as f64) as usize;
+        for block in bytes.chunks_mut(block_bytes) {
             let random_len = block.len().saturating_sub(zeros);
             block[random_len..].fill(0);
         }
@@ -94,7 +147,7 @@ mod tests {
     use super::*;
 
     fn pool(compressibility: Option<f64>) -> PayloadPool {
-        PayloadPool::new(compressibility, &mut Rng::stream(7, &[]))
+        PayloadPool::new(compressibility, &Repetition::None, &mut Rng::stream(7, &[]))
     }
 
     #[test]
@@ -132,6 +185,24 @@ mod tests {
         }
         let letters = compression_savings(Codec::Zstd, None);
         assert!((0.35..0.45).contains(&letters), "{letters}");
+    }
+
+    #[test]
+    fn limited_values_repeat_and_end_in_zeros() {
+        let repetition = Repetition::Values { count: 3, bytes: 100 };
+        let mut pool = PayloadPool::new(Some(0.25), &repetition, &mut Rng::stream(7, &[]));
+        let mut next = || pool.next_range(100).map(|range| pool.get(range).to_vec()).unwrap();
+        let values: Vec<Vec<u8>> = (0..4).map(|_| next()).collect();
+        assert!(values[0] == values[3] && values[0] != values[1] && values[1] != values[2]);
+        assert!(values.iter().all(|value| value[75..] == [0; 25] && value[70..75] != [0; 5]));
+    }
+
+    #[test]
+    fn wall_clock_stamp_does_not_depend_on_the_monotonic_clock() {
+        let mut value = vec![0; 16];
+        assert_eq!(WallClock::read_stamp(&value), None);
+        WallClock { at: Instant::from_ns(500), unix_ns: 9000 }.stamp(&mut value, Instant::from_ns(400));
+        assert_eq!(WallClock::read_stamp(&value), Some(8900));
     }
 
     #[test]

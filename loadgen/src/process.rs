@@ -1,5 +1,6 @@
 //! Reads the resource usage of a local process from `/proc`: the broker (`--pid`) or loadgen itself.
 
+use std::collections::BTreeSet;
 use std::{fs, io};
 
 use crate::client::ClientError;
@@ -43,6 +44,33 @@ impl Usage {
             cause,
         })
     }
+
+    /// Returns the sum of several processes, or `None` if the usage of one is unknown.
+    pub(crate) fn sum(all: &[Option<Self>]) -> Option<Self> {
+        let all: Vec<Self> = all.iter().copied().collect::<Option<_>>()?;
+        Some(Self {
+            cpu_seconds: all.iter().map(|each| each.cpu_seconds).sum(),
+            resident_bytes_max: all.iter().map(|each| each.resident_bytes_max).sum(),
+            resident_bytes: all.iter().map(|each| each.resident_bytes).sum(),
+            written_bytes: all.iter().map(|each| each.written_bytes).sum(),
+            read_bytes: all.iter().map(|each| each.read_bytes).sum(),
+        })
+    }
+}
+
+/// Returns the number of CPUs on which any thread of process `pid` may run, or `None` if unavailable.
+pub(crate) fn cores(pid: u32) -> Option<usize> {
+    let mut cpus = BTreeSet::new();
+    for task in fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten() {
+        let Ok(status) = fs::read_to_string(task.path().join("status")) else { continue };
+        for range in
+            status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:"))?.trim().split(',')
+        {
+            let (first, last) = range.split_once('-').unwrap_or((range, range));
+            cpus.extend(first.parse::<usize>().ok()?..=last.parse().ok()?);
+        }
+    }
+    (!cpus.is_empty()).then_some(cpus.len())
 }
 
 /// Returns the command line of process `pid`, or `None` if unavailable.

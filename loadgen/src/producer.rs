@@ -1,5 +1,4 @@
-//! The producer of one thread. It spreads records over the thread's partitions and runs one `BrokerSender`
-//! per leader.
+//! A producer. It spreads records over its partitions and runs one `BrokerSender` per leader.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -40,7 +39,7 @@ pub(crate) enum DeliveryGuarantee {
     Transactional(TransactionPlan),
 }
 
-/// The producer of one thread.
+/// A producer, which stays on one thread.
 pub(crate) struct Producer {
     senders: Vec<Rc<BrokerSender>>,
     /// The sender index and slot of each partition, in round-robin order.
@@ -134,6 +133,11 @@ impl Producer {
             transaction,
             transaction_error,
         })
+    }
+
+    /// Lowers the limit on unacknowledged bytes, so that many producers fit into memory.
+    pub(crate) fn limit_backlog(&mut self, bytes_max: usize) {
+        self.backlog_bytes_max = self.backlog_bytes_max.min(bytes_max);
     }
 
     /// Returns the partition at position `index` of the round-robin order.
@@ -233,7 +237,7 @@ impl Producer {
     pub(crate) async fn run_templates(
         &self,
         templates: &[Template],
-        source: &mut RecordSource,
+        source: &RefCell<RecordSource>,
         stop: StopCondition,
     ) {
         let started = reactor::now();
@@ -250,6 +254,7 @@ impl Producer {
                 self.senders[sender].push_template(slot, template);
                 remaining -= batch_records;
             } else {
+                let mut source = source.borrow_mut();
                 for _ in 0..remaining {
                     source.advance();
                     self.push(index, source.record(), reactor::now());
@@ -299,7 +304,7 @@ impl Producer {
         // The end time is exclusive.
         let end =
             stop.time_limit.map(|time_limit| Instant::from_ns((arrivals.start() + time_limit).as_ns() - 1));
-        self.tally.start_schedule(ArrivalSchedule {
+        let schedule = self.tally.start_schedule(ArrivalSchedule {
             arrivals: arrivals.clone(),
             remaining: stop.records,
             end,
@@ -323,7 +328,7 @@ impl Producer {
             number < stop.records && end.is_none_or(|end| now < end)
         };
         while produce_due(&mut arrivals) && self.wait_for_next(&arrivals, end).await {}
-        self.tally.end_schedule();
+        self.tally.end_schedule(schedule);
     }
 
     /// Waits for backlog capacity, then until the next arrival, deadline or `end`. Returns `false` if

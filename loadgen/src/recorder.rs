@@ -17,14 +17,16 @@ use crate::client::ClientError;
 use crate::hdr_log::HdrLog;
 use crate::histogram::Histogram;
 use crate::limits::WINDOWS_QUEUED_MAX;
+use crate::metrics::Scrape;
 use crate::progress::{PartProgress, Progress};
 use crate::report::{Rows, Value};
 use crate::tally::{Goal, Message, Window};
-use crate::usage_series::{UsageRecord, UsageSeries};
+use crate::usage_series::{BrokerSeries, UsageRecord, UsageSeries};
 use crate::usage_source::UsageSource;
 
 /// The recorder's inputs and outputs.
 pub(crate) struct RecorderSettings {
+    /// The end of the warm-up, which may lie in the future.
     pub(crate) started: Instant,
     pub(crate) interval: Duration,
     pub(crate) parts: Vec<String>,
@@ -37,7 +39,11 @@ pub(crate) struct RecorderSettings {
 pub(crate) struct Recording {
     pub(crate) parts: Vec<PartRecord>,
     pub(crate) client: Option<UsageRecord>,
+    /// The sum of the measured brokers.
     pub(crate) broker: Option<UsageRecord>,
+    pub(crate) brokers: Vec<Option<UsageRecord>>,
+    /// Each broker's metrics at the end of the warm-up, or nothing without one.
+    pub(crate) warm_scrapes: Option<Vec<Option<Scrape>>>,
 }
 
 /// The timing and intervals of one part.
@@ -49,17 +55,17 @@ pub(crate) struct PartRecord {
 }
 
 /// An element of `parts[].intervals` in the run file.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct IntervalRecord {
-    start_s: f64,
-    seconds: f64,
-    due: u64,
-    records: u64,
-    bytes: u64,
-    requests: u64,
-    errors: u64,
-    lag: u64,
-    latencies: BTreeMap<&'static str, Rows>,
+    pub(crate) start_s: f64,
+    pub(crate) seconds: f64,
+    pub(crate) due: u64,
+    pub(crate) records: u64,
+    pub(crate) bytes: u64,
+    pub(crate) requests: u64,
+    pub(crate) errors: u64,
+    pub(crate) lag: u64,
+    pub(crate) latencies: BTreeMap<&'static str, Rows>,
 }
 
 /// A handle to the recorder thread.
@@ -69,9 +75,16 @@ pub(crate) struct Recorder {
 
 impl Recorder {
     /// Starts the recorder thread, which runs until every clone of the returned sender is dropped.
-    pub(crate) fn start(settings: RecorderSettings) -> Result<(Self, SyncSender<Message>), ClientError> {
+    pub(crate) fn start(mut settings: RecorderSettings) -> Result<(Self, SyncSender<Message>), ClientError> {
         let (sender, messages) = sync_channel(WINDOWS_QUEUED_MAX);
-        let record = move || RecorderState::new(settings).run(&messages);
+        let record = move || {
+            let has_warmup = settings.started > reactor::now();
+            let early = wait_for_warmup(&mut settings, &messages);
+            let warm_scrapes = settings.usage_source.as_ref().filter(|_| has_warmup).map(UsageSource::scrape);
+            let mut state = RecorderState::new(settings);
+            early.into_iter().for_each(|message| state.handle(message));
+            Ok(Recording { warm_scrapes, ..state.run(&messages)? })
+        };
         let thread = thread::Builder::new().name("loadgen-recorder".to_owned()).spawn(record);
         let thread = thread
             .map_err(|cause| ClientError::Local { context: "cannot start a thread".to_owned(), cause })?;
@@ -85,6 +98,23 @@ impl Recorder {
             Err(ClientError::Local { context: "the recorder failed".to_owned(), cause })
         })
     }
+}
+
+/// Waits until the warm-up or the run ends. Returns the messages of that time, which are two per part at most.
+fn wait_for_warmup(settings: &mut RecorderSettings, messages: &Receiver<Message>) -> Vec<Message> {
+    let mut early = Vec::new();
+    while reactor::now() < settings.started {
+        let left = settings.started.since(reactor::now());
+        if let Some(progress) = &mut settings.progress {
+            progress.show_text(format!("warming up, {:.0} s left", left.as_secs_f64()));
+        }
+        match messages.recv_timeout(left.min(settings.interval)) {
+            Ok(message) => early.push(message),
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => break,
+        }
+    }
+    early
 }
 
 /// The recorder's state for one part.
@@ -109,7 +139,7 @@ struct RecorderState {
     interval: Duration,
     parts: Vec<PartState>,
     client: UsageSeries,
-    broker: Option<UsageSeries>,
+    broker: Option<BrokerSeries>,
     hdr: Option<HdrLog>,
     progress: Option<Progress>,
 }
@@ -134,7 +164,7 @@ impl RecorderState {
             interval,
             parts: parts.into_iter().map(part).collect(),
             client: UsageSeries::client(started),
-            broker: usage_source.map(|usage_source| UsageSeries::broker(usage_source, started)),
+            broker: usage_source.map(|usage_source| BrokerSeries::new(usage_source, started)),
             hdr,
             progress,
         }
@@ -290,10 +320,13 @@ impl RecorderState {
             seconds: part.began.map_or(0.0, |began| part.ended.unwrap_or(now).since(began).as_secs_f64()),
             intervals: part.intervals,
         };
+        let (broker, brokers) = self.broker.map(BrokerSeries::finish).unwrap_or_default();
         Ok(Recording {
             parts: self.parts.into_iter().map(record).collect(),
             client: self.client.finish(),
-            broker: self.broker.and_then(UsageSeries::finish),
+            broker,
+            brokers,
+            warm_scrapes: None,
         })
     }
 }

@@ -11,11 +11,11 @@ use wire::kafka::batch_builder::NewRecord;
 
 use crate::distributions::{HeaderShape, KeyDistribution, KeySampler, SizeDistribution};
 use crate::limits::{HEADER_BYTES_MAX, HEADERS_MAX};
-use crate::payload::PayloadPool;
+use crate::payload::{PayloadPool, Repetition};
 use crate::random::{Rng, mix};
 
 /// The distributions from which records are generated.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct RecordShape {
     pub(crate) sizes: SizeDistribution,
     pub(crate) keys: KeyDistribution,
@@ -23,6 +23,7 @@ pub(crate) struct RecordShape {
     /// The fraction of the payload that compression can remove. If `None`, payloads are random capital
     /// letters.
     pub(crate) compressibility: Option<f64>,
+    pub(crate) repetition: Repetition,
 }
 
 const HEADER_NAMES: [&str; HEADERS_MAX] = [
@@ -71,11 +72,11 @@ impl RecordSource {
     pub(crate) fn new(shape: RecordShape, seed: u64, thread: (usize, usize), min_value_bytes: usize) -> Self {
         let HeaderShape { count, bytes } = shape.headers;
         let mut rng = Rng::stream(seed, &[1, thread.0 as u64]);
-        let pool = PayloadPool::new(shape.compressibility, &mut rng);
+        let pool = PayloadPool::new(shape.compressibility, &shape.repetition, &mut rng);
         let mut source = Self {
+            keys: KeySampler::new(shape.keys, thread.1 as u64),
             shape,
             min_value_bytes,
-            keys: KeySampler::new(shape.keys, thread.1 as u64),
             thread: (thread.0 as u64, thread.1 as u64),
             headers: HEADER_NAMES[..count].iter().map(|name| (*name, Some(&HEADER_VALUE[..bytes]))).collect(),
             pool,
@@ -142,6 +143,7 @@ mod tests {
             keys: keys.parse().unwrap(),
             headers: HeaderShape { count: 2, bytes: 5 },
             compressibility: None,
+            repetition: Repetition::None,
         }
     }
 

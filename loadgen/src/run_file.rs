@@ -10,9 +10,13 @@ use serde_derive::Serialize;
 use crate::client::ClientError;
 use crate::host::Host;
 use crate::metrics::{MetricsUrl, Scrape};
+use crate::part::Part;
+use crate::process;
 use crate::recorder::IntervalRecord;
-use crate::report::{Latency, Rows};
+use crate::report::{Latency, Report, Rows};
+use crate::settling::Settling;
 use crate::usage_series::UsageRecord;
+use crate::usage_source::MeasuredBroker;
 
 /// The format version. It is incremented when a field is removed or changes meaning.
 pub(crate) const FORMAT: u32 = 1;
@@ -29,14 +33,19 @@ pub(crate) struct RunFile {
     pub(crate) started_at: String,
     pub(crate) started_unix_ms: u64,
     pub(crate) seconds: f64,
+    pub(crate) warmup_s: f64,
+    #[serde(flatten)]
+    pub(crate) settling: Settling,
     pub(crate) interrupted: bool,
     pub(crate) failed: bool,
     pub(crate) faults: Vec<String>,
     pub(crate) notes: BTreeMap<String, String>,
     pub(crate) host: Host,
     pub(crate) broker: BrokerRecord,
+    pub(crate) brokers: Vec<BrokerEntry>,
     pub(crate) scenario: Option<ScenarioRecord>,
     pub(crate) parts: Vec<PartEntry>,
+    pub(crate) totals: Totals,
     pub(crate) usage: UsageEntry,
     pub(crate) metrics: Option<MetricsEntry>,
     pub(crate) hdr: Option<String>,
@@ -68,12 +77,78 @@ pub(crate) struct BrokerRecord {
     pub(crate) build: Option<BTreeMap<String, String>>,
 }
 
+/// An element of `brokers`.
+#[derive(Serialize)]
+pub(crate) struct BrokerEntry {
+    pub(crate) pid: Option<u32>,
+    pub(crate) command_line: Option<Vec<String>>,
+    pub(crate) build: Option<BTreeMap<String, String>>,
+    cores: Option<usize>,
+    shards: Option<usize>,
+    usage: Option<UsageRecord>,
+    pub(crate) metrics: Option<MetricsEntry>,
+}
+
+impl BrokerEntry {
+    /// Describes a broker at the end of the run. `first` is its scrape from the start.
+    pub(crate) fn new(broker: &MeasuredBroker, usage: Option<UsageRecord>, first: Option<Scrape>) -> Self {
+        let last = broker.url.as_ref().and_then(|url| url.scrape().ok());
+        let latest = last.as_ref().or(first.as_ref());
+        Self {
+            pid: broker.pid,
+            command_line: broker.pid.and_then(process::command_line),
+            build: latest.and_then(Scrape::build_info),
+            cores: broker.pid.and_then(process::cores),
+            shards: latest.and_then(Scrape::shards),
+            usage,
+            metrics: broker.url.clone().map(|url| MetricsEntry { url, first, last }),
+        }
+    }
+}
+
+/// The data that all parts produced and consumed.
+#[derive(Serialize)]
+pub(crate) struct Totals {
+    produced_records: u64,
+    produced_value_bytes: u64,
+    produced_batch_bytes: u64,
+    consumed_records: Option<u64>,
+    consumed_batch_bytes: Option<u64>,
+}
+
+impl Totals {
+    pub(crate) fn new(parts: &[Part], reports: &[Report]) -> Self {
+        let count = |report: &Report, name: &str| report.number(name).unwrap_or(0.0) as u64;
+        let producing = reports.iter().filter(|report| report.value("value_bytes").is_some());
+        let produced = |name| producing.clone().map(|report| count(report, name)).sum();
+        let consumed = |name: &str| {
+            let of_part = |(part, report): (&Part, &Report)| match part.command.name() {
+                "consume" => Some(count(report, name)),
+                "latency" => Some(count(report, &format!("{name}_read"))),
+                "verify" | "soak" | "queue" => None,
+                _ => Some(0),
+            };
+            parts.iter().zip(reports).map(of_part).sum()
+        };
+        Self {
+            produced_records: produced("records"),
+            produced_value_bytes: produced("value_bytes"),
+            produced_batch_bytes: produced("batch_bytes"),
+            consumed_records: consumed("records"),
+            consumed_batch_bytes: consumed("batch_bytes"),
+        }
+    }
+}
+
 /// The scenario file that defined the parts.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct ScenarioRecord {
     pub(crate) name: String,
     pub(crate) file: String,
     pub(crate) text: String,
+    /// The warm-up that the file asks for.
+    #[serde(skip)]
+    pub(crate) warmup_s: f64,
 }
 
 #[derive(Serialize)]
@@ -124,7 +199,7 @@ pub(crate) struct UsageEntry {
     pub(crate) broker: Option<UsageRecord>,
 }
 
-#[derive(Serialize)]
+#[derive(Clone, Serialize)]
 pub(crate) struct MetricsEntry {
     #[serde(serialize_with = "as_text")]
     pub(crate) url: MetricsUrl,

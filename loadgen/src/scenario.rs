@@ -2,7 +2,10 @@
 //! or in sequence.
 //!
 //! A part's keys are the command-line options with `-` replaced by `_`, and the same parser handles both. A
-//! file can therefore express exactly what the command line can, and unknown keys are rejected.
+//! file can therefore express exactly what the command line can, and unknown keys are rejected. A YAML file is
+//! a workload of the [`openmessaging`] benchmark, which is translated into such parts.
+
+mod openmessaging;
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -22,7 +25,10 @@ use crate::part::Part;
 use crate::run_file::ScenarioRecord;
 
 /// Keys that configure the part itself rather than its command.
-const PART_KEYS: [&str; 5] = ["name", "command", "after", "delay_s", "count"];
+const PART_KEYS: [&str; 6] = ["name", "command", "after", "until", "delay_s", "count"];
+
+/// The `seconds` of a part that runs `until` another one ends.
+const UNLIMITED_SECONDS: &str = "1000000000";
 
 /// A parsed scenario.
 #[derive(Debug)]
@@ -44,18 +50,49 @@ struct PartSpec {
     name: String,
     command: String,
     after: Option<(String, Range<usize>)>,
+    until: Option<(String, Range<usize>)>,
     delay: Duration,
     count: usize,
     settings: Vec<Setting>,
+    /// Keys that `--set` changes only if it names this part.
+    shielded: Vec<&'static str>,
     span: Range<usize>,
 }
 
+/// The content of a file of either format.
+struct ScenarioSpec {
+    name: Option<String>,
+    warmup_s: f64,
+    parts: Vec<PartSpec>,
+}
+
 impl Scenario {
-    /// Reads the scenario file and applies the defaults and overrides from the command line.
-    pub(crate) fn read(args: &ScenarioArgs) -> Result<Self, ClientError> {
+    /// Reads the scenario file and applies the defaults and overrides from the command line, whose
+    /// `--warmup` is `warmup_s`.
+    pub(crate) fn read(args: &ScenarioArgs, warmup_s: Option<f64>) -> Result<Self, ClientError> {
         let text = Text::read(&args.file, FILE_BYTES_MAX)
             .map_err(|reason| ClientError::Usage(format!("cannot read {}: {reason}", args.file.display())))?;
-        ScenarioParser { path: &args.file, text: &text, args, commands: commands_and_options() }.parse()
+        let extension = args.file.extension().unwrap_or_default().to_ascii_lowercase();
+        let is_workload = extension == "yaml" || extension == "yml";
+        let overrides =
+            args.set.iter().filter(|(key, _)| !(is_workload && openmessaging::is_field(key))).collect();
+        let parser = ScenarioParser {
+            path: &args.file,
+            text: &text,
+            args,
+            overrides,
+            commands: commands_and_options(),
+        };
+        let mut spec = if is_workload { openmessaging::translate(&parser)? } else { parser.parse()? };
+        spec.parts.iter_mut().for_each(|part| parser.complete(part));
+        parser.check_overrides(&spec.parts)?;
+        let record = ScenarioRecord {
+            name: spec.name.unwrap_or_else(|| parser.stem()),
+            file: args.file.display().to_string(),
+            text: text.unchecked().to_owned(),
+            warmup_s: warmup_s.unwrap_or(spec.warmup_s),
+        };
+        Ok(Self { parts: parser.expand_parts(&spec.parts, record.warmup_s)?, record })
     }
 }
 
@@ -63,12 +100,18 @@ struct ScenarioParser<'a> {
     path: &'a Path,
     text: &'a Text<'a>,
     args: &'a ScenarioArgs,
+    /// The values of `--set` that are meant for the parts.
+    overrides: Vec<&'a (String, String)>,
     /// Each command's options, as the option name and whether it takes a value.
     commands: Vec<(String, Vec<(String, bool)>)>,
 }
 
 impl ScenarioParser<'_> {
-    fn parse(&self) -> Result<Scenario, ClientError> {
+    fn stem(&self) -> String {
+        self.path.file_stem().unwrap_or_default().to_string_lossy().into_owned()
+    }
+
+    fn parse(&self) -> Result<ScenarioSpec, ClientError> {
         let table = match DeTable::parse(self.text.unchecked()) {
             Ok(table) => table.into_inner(),
             Err(error) => {
@@ -80,10 +123,15 @@ impl ScenarioParser<'_> {
         };
         self.check_table(&table)?;
         let (mut name, mut defaults, mut parts) = (None, Vec::new(), None);
+        let mut warmup_s = 0.0;
         for (key, value) in &table {
             match (key.get_ref().as_ref(), value.get_ref()) {
                 ("name", DeValue::String(text)) => name = Some(text.to_string()),
                 ("description", DeValue::String(_)) => {}
+                ("warmup_s", number) => {
+                    warmup_s = parse_number(&scalar(number).unwrap_or_default(), 0.0, 1e6)
+                        .map_err(|reason| self.error_at(&value.span(), format!("warmup_s: {reason}")))?;
+                }
                 ("defaults", DeValue::Table(table)) => defaults = self.settings(table, &[])?,
                 ("part", DeValue::Array(array)) => parts = Some(array),
                 (known @ ("name" | "description"), _) => {
@@ -92,7 +140,7 @@ impl ScenarioParser<'_> {
                 ("defaults", _) => return Err(self.error_at(&value.span(), "expected a [defaults] table")),
                 ("part", _) => return Err(self.error_at(&value.span(), "expected a [[part]] table")),
                 (unknown, _) => {
-                    let known = "expected name, description, [defaults] or [[part]]";
+                    let known = "expected name, description, warmup_s, [defaults] or [[part]]";
                     return Err(self.error_at(&key.span(), format!("unknown key {unknown:?}: {known}")));
                 }
             }
@@ -105,14 +153,7 @@ impl ScenarioParser<'_> {
             };
             specs.push(self.parse_part(table, part.span(), &defaults)?);
         }
-        self.check_overrides(&specs)?;
-        let stem = || self.path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        let record = ScenarioRecord {
-            name: name.unwrap_or_else(stem),
-            file: self.path.display().to_string(),
-            text: self.text.unchecked().to_owned(),
-        };
-        Ok(Scenario { parts: self.expand_parts(&specs)?, record })
+        Ok(ScenarioSpec { name, warmup_s, parts: specs })
     }
 
     fn parse_part(
@@ -162,19 +203,38 @@ impl ScenarioParser<'_> {
                 return Err(self.error_at(&setting.span.clone().unwrap_or_default(), message));
             }
         }
-        let cli_defaults = self.args.cluster.scenario_defaults();
-        let cli_defaults =
-            cli_defaults.map(|(key, values)| Setting { key: key.to_owned(), values, span: None });
-        let cli_defaults: Vec<Setting> = cli_defaults.collect();
-        // The part's own settings take precedence over `[defaults]`, which take precedence over the command
-        // line.
-        for setting in defaults.iter().chain(&cli_defaults) {
+        self.add_defaults(&command, &mut settings, defaults.iter().cloned());
+        let (after, until) = (text("after")?, text("until")?);
+        Ok(PartSpec { name, command, after, until, delay, count, settings, shielded: Vec::new(), span })
+    }
+
+    /// Adds the settings that have the lowest precedence: those of the command line, and the duration that
+    /// `until` implies.
+    fn complete(&self, part: &mut PartSpec) {
+        let mut defaults: Vec<_> = self.args.cluster.scenario_defaults().collect();
+        if part.until.is_some() {
+            defaults.push(("seconds", vec![UNLIMITED_SECONDS.to_owned()]));
+            part.shielded.push("seconds");
+        }
+        let defaults =
+            defaults.into_iter().map(|(key, values)| Setting { key: key.to_owned(), values, span: None });
+        self.add_defaults(&part.command, &mut part.settings, defaults);
+    }
+
+    /// Adds those of `defaults` that `command` accepts and `settings` lacks.
+    fn add_defaults(
+        &self,
+        command: &str,
+        settings: &mut Vec<Setting>,
+        defaults: impl Iterator<Item = Setting>,
+    ) {
+        let options = self.options(command).unwrap_or_default();
+        for setting in defaults {
             let is_known = options.iter().any(|(known, _)| is_key_of(&setting.key, known));
             if is_known && !settings.iter().any(|existing| existing.key == setting.key) {
-                settings.push(setting.clone());
+                settings.push(setting);
             }
         }
-        Ok(PartSpec { name, command, after: text("after")?, delay, count, settings, span })
     }
 
     /// Converts a table into settings, skipping the keys in `excluded`.
@@ -216,13 +276,8 @@ impl ScenarioParser<'_> {
 
     /// Checks that every `--set` override applies to at least one part.
     fn check_overrides(&self, specs: &[PartSpec]) -> Result<(), ClientError> {
-        for (target, _) in &self.args.set {
-            let (part, key) = split_target(target);
-            let applies = specs.iter().filter(|spec| part.is_none_or(|part| part == spec.name)).any(|spec| {
-                let options = self.options(&spec.command).unwrap_or_default();
-                options.iter().any(|(known, _)| is_key_of(key, known))
-            });
-            if !applies {
+        for (target, _) in &self.overrides {
+            if !specs.iter().any(|spec| self.overridden_key(target, spec).is_some()) {
                 return Err(ClientError::Usage(format!(
                     "--set {target}: no part of {} accepts this key",
                     self.path.display()
@@ -232,33 +287,42 @@ impl ScenarioParser<'_> {
         Ok(())
     }
 
-    fn expand_parts(&self, specs: &[PartSpec]) -> Result<Vec<Part>, ClientError> {
+    /// Returns the key of `spec` that the `[PART.]KEY` of an override changes, if any.
+    fn overridden_key<'t>(&self, target: &'t str, spec: &PartSpec) -> Option<&'t str> {
+        let (part, key) = split_target(target);
+        let is_meant = part.map_or(!spec.shielded.contains(&key), |part| part == spec.name);
+        (is_meant && self.options(&spec.command)?.iter().any(|(known, _)| is_key_of(key, known)))
+            .then_some(key)
+    }
+
+    fn expand_parts(&self, specs: &[PartSpec], warmup_s: f64) -> Result<Vec<Part>, ClientError> {
         if specs.is_empty() {
             return Err(ClientError::Usage(format!("{} has no [[part]]", self.path.display())));
         }
         let mut parts: Vec<Part> = Vec::new();
-        // The index of the spec that each part was expanded from.
-        let mut spec_indexes: Vec<usize> = Vec::new();
         let mut names = BTreeSet::new();
         for (index, spec) in specs.iter().enumerate() {
             if !names.insert(spec.name.as_str()) {
                 return Err(self.error_at(&spec.span, format!("duplicate part name {:?}", spec.name)));
             }
-            let after = match &spec.after {
-                None => Vec::new(),
-                Some((dependency, span)) => {
-                    let earlier = specs[..index].iter().position(|earlier| earlier.name == *dependency);
-                    let earlier = earlier.ok_or_else(|| {
-                        self.error_at(span, format!("no part {dependency:?} is defined before this one"))
-                    })?;
-                    (0..parts.len()).filter(|part| spec_indexes[*part] == earlier).collect()
-                }
+            // Returns the indexes of the copies of an earlier part.
+            let copies_of = |reference: &Option<(String, Range<usize>)>| {
+                let Some((name, span)) = reference else { return Ok(Vec::new()) };
+                let earlier = specs[..index].iter().position(|earlier| earlier.name == *name);
+                let earlier = earlier.ok_or_else(|| {
+                    self.error_at(span, format!("no part {name:?} is defined before this one"))
+                })?;
+                let first: usize = specs[..earlier].iter().map(|spec| spec.count).sum();
+                Ok((first..first + specs[earlier].count).collect())
             };
             for copy in 1..=spec.count {
                 let name = if spec.count > 1 { format!("{}-{copy}", spec.name) } else { spec.name.clone() };
                 let Invocation { command, settings, .. } = self.invocation(spec, copy)?;
-                parts.push(Part { name, command, settings, after: after.clone(), delay: spec.delay });
-                spec_indexes.push(index);
+                let (after, until) = (copies_of(&spec.after)?, copies_of(&spec.until)?);
+                let part = Part { name, command, settings, after, delay: spec.delay, until };
+                part.check(warmup_s)
+                    .map_err(|error| self.error_in(spec, &spec.settings, &error.to_string()))?;
+                parts.push(part);
             }
         }
         if parts.len() > PARTS_MAX {
@@ -273,12 +337,8 @@ impl ScenarioParser<'_> {
     /// Builds and parses the command line for copy number `copy` of a part.
     fn invocation(&self, spec: &PartSpec, copy: usize) -> Result<Invocation, ClientError> {
         let mut settings = spec.settings.clone();
-        for (target, value) in &self.args.set {
-            let (part, key) = split_target(target);
-            let options = self.options(&spec.command).unwrap_or_default();
-            if part.is_none_or(|part| part == spec.name)
-                && options.iter().any(|(known, _)| is_key_of(key, known))
-            {
+        for (target, value) in &self.overrides {
+            if let Some(key) = self.overridden_key(target, spec) {
                 settings.retain(|setting| setting.key != key);
                 settings.push(Setting { key: key.to_owned(), values: vec![value.clone()], span: None });
             }
@@ -304,14 +364,21 @@ impl ScenarioParser<'_> {
         }
         Invocation::parse(&argv).map_err(|error| {
             let error = error.to_string();
-            let message = error.lines().next().unwrap_or_default().trim_start_matches("error: ");
-            let culprit = settings.iter().find(|setting| {
-                let option = format!("--{}", setting.key.replace('_', "-"));
-                message.contains(&format!("{option} ")) || message.contains(&format!("{option}="))
-            });
-            let span = culprit.and_then(|setting| setting.span.clone()).unwrap_or_else(|| spec.span.clone());
-            self.error_at(&span, format!("part {:?}: {message}", spec.name))
+            self.error_in(
+                spec,
+                &settings,
+                error.lines().next().unwrap_or_default().trim_start_matches("error: "),
+            )
         })
+    }
+
+    /// Returns an error at the line of the first setting that `message` names, or else of the part.
+    fn error_in(&self, spec: &PartSpec, settings: &[Setting], message: &str) -> ClientError {
+        let mut options = message.split([' ', '=', '\'', ',']).filter_map(|word| word.strip_prefix("--"));
+        let culprit =
+            options.find_map(|option| settings.iter().find(|setting| is_key_of(&setting.key, option)));
+        let span = culprit.and_then(|setting| setting.span.as_ref()).unwrap_or(&spec.span);
+        self.error_at(span, format!("part {:?}: {message}", spec.name))
     }
 
     fn part_commands(&self) -> impl Iterator<Item = &str> {
@@ -323,7 +390,6 @@ impl ScenarioParser<'_> {
         found.map(|(_, options)| options.as_slice())
     }
 
-    /// Returns an error that names the file and the line of `span`.
     /// Checks the text of all keys and values, which leaves out the comments.
     fn check_table(&self, table: &DeTable<'_>) -> Result<(), ClientError> {
         table.iter().try_for_each(|(key, value)| {
@@ -350,6 +416,7 @@ impl ScenarioParser<'_> {
         self.text.unchecked().bytes().take(span.start).filter(|byte| *byte == b'\n').count() + 1
     }
 
+    /// Returns an error that names the file and the line of `span`.
     fn error_at(&self, span: &Range<usize>, message: impl Display) -> ClientError {
         ClientError::Usage(format!("{}:{}: {message}", self.path.display(), self.line_of(span)))
     }
@@ -397,12 +464,12 @@ mod tests {
         read_file(&file, line).map_err(|error| error.replace(&format!("{}/", dir.path().display()), ""))
     }
 
-    fn read_file(file: &Path, line: &str) -> Result<Scenario, String> {
+    pub(super) fn read_file(file: &Path, line: &str) -> Result<Scenario, String> {
         let args = ["loadgen", "scenario"].into_iter().map(str::to_owned);
         let args = args.chain([file.display().to_string()]).chain(line.split_whitespace().map(str::to_owned));
         let invocation = Invocation::parse(&args.collect::<Vec<_>>()).unwrap();
         let Command::Scenario(args) = invocation.command else { panic!("expected the scenario command") };
-        Scenario::read(&args).map_err(|error| error.to_string())
+        Scenario::read(&args, invocation.output.warmup).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -437,7 +504,7 @@ threads = 2
 check_crcs = false
 "#;
 
-    fn setting<'a>(part: &'a Part, name: &str) -> &'a Value {
+    pub(super) fn setting<'a>(part: &'a Part, name: &str) -> &'a Value {
         &part.settings.0.iter().find(|(known, _)| known == name).unwrap().1
     }
 
@@ -473,6 +540,9 @@ check_crcs = false
             (format!("{part}idempotent = 3\n"), "some.toml:3: idempotent must be true or false"),
             (format!("{part}rate = {{ a = 1 }}\n"), "some.toml:3: rate must be a string"),
             (format!("{part}after = \"x\"\n"), "some.toml:3: no part \"x\" is defined before"),
+            (format!("{part}until = \"x\"\n"), "some.toml:3: no part \"x\" is defined before"),
+            (format!("{part}end_to_end = true\nsize = 8\n"), "some.toml:4: part \"produce\": --size must be"),
+            (format!("warmup_s = 5\n{part}records = 9\n"), "some.toml:4: part \"produce\": a warm-up needs"),
             (format!("{part}count = 0\n"), "some.toml:3: count"),
             (format!("{part}{part}"), "some.toml:3: duplicate part name \"produce\""),
             ("[[part]]\ncommand = \"destroy\"\n".to_owned(), "some.toml:2: unknown command \"destroy\""),
@@ -506,6 +576,7 @@ check_crcs = false
             "fan-out",
             "large-records",
             "many-topics",
+            "openmessaging",
             "openmessaging-like",
             "slow-consumer",
             "spike",

@@ -8,10 +8,11 @@ use reactor::Instant;
 use crate::accumulator::Batch;
 use crate::transaction::Outcome;
 
-/// The totals of one sender, or of several after merging.
-#[derive(Clone, Debug)]
+/// The totals of one sender, or of several after merging. Only `warmup_records` covers the warm-up.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct SendStats {
     pub(crate) records: u64,
+    pub(crate) warmup_records: u64,
     pub(crate) value_bytes: u64,
     /// Total size of the batches as stored in the log, after compression.
     pub(crate) batch_bytes: u64,
@@ -40,22 +41,17 @@ pub(crate) enum Visibility {
 
 impl SendStats {
     pub(crate) fn new() -> Self {
-        Self {
-            records: 0,
-            value_bytes: 0,
-            batch_bytes: 0,
-            batches: 0,
-            requests: 0,
-            retries: 0,
-            last_ack: None,
-            acknowledged: RecordRanges::new(),
-            open: RecordRanges::new(),
-            aborted: RecordRanges::new(),
-        }
+        Self::default()
+    }
+
+    /// Returns the acknowledged records, including those of the warm-up.
+    pub(crate) fn all_records(&self) -> u64 {
+        self.warmup_records + self.records
     }
 
     pub(crate) fn add(&mut self, other: Self) {
         self.records += other.records;
+        self.warmup_records += other.warmup_records;
         self.value_bytes += other.value_bytes;
         self.batch_bytes += other.batch_bytes;
         self.batches += other.batches;
@@ -64,7 +60,10 @@ impl SendStats {
         self.last_ack = self.last_ack.max(other.last_ack);
         self.acknowledged.extend(other.acknowledged);
         self.open.extend(other.open);
-        self.aborted.extend(other.aborted);
+        // Several transactional producers may write to one partition.
+        for (partition, ranges) in other.aborted {
+            self.aborted.entry(partition).or_default().extend(ranges);
+        }
     }
 
     /// Returns the number of records in aborted transactions.

@@ -216,7 +216,7 @@ impl BrokerSender {
         loop {
             let Err(error) = self.run_session().await else { break };
             self.metrics.tally.count_error();
-            let records = self.stats.borrow().records;
+            let records = self.stats.borrow().all_records();
             // The retry timeout restarts whenever records were acknowledged since the last failure.
             let since = match failing_since {
                 Some((since, before)) if before == records => since,
@@ -281,7 +281,9 @@ impl BrokerSender {
         };
         pending.close();
         collector.await;
-        self.stats.borrow_mut().retries += failed.batches.len() as u64;
+        if self.metrics.tally.is_counting() {
+            self.stats.borrow_mut().retries += failed.batches.len() as u64;
+        }
         // The failed batches precede those still in the retry queue.
         for batch in failed.batches.into_iter().chain(failed.unsent).rev() {
             self.retry_queue.borrow_mut().push_front(batch);
@@ -352,7 +354,7 @@ impl BrokerSender {
             }],
         };
         let sent = reactor::now();
-        self.stats.borrow_mut().requests += 1;
+        self.stats.borrow_mut().requests += u64::from(self.metrics.tally.is_counting());
         self.metrics.tally.count_request();
         if self.settings.acks == 0 {
             if let Err(error) = connection.send_one_way(&request).await {
@@ -388,7 +390,11 @@ impl BrokerSender {
         }
         let visibility =
             if self.producer.transaction.is_some() { Visibility::OnCommit } else { Visibility::Immediate };
-        self.stats.borrow_mut().acknowledge(partition, batch, visibility, now);
+        if tally.is_counting() {
+            self.stats.borrow_mut().acknowledge(partition, batch, visibility, now);
+        } else {
+            self.stats.borrow_mut().warmup_records += u64::from(batch.records);
+        }
         self.backlog.shrink(u64::from(batch.records), batch.value_bytes);
     }
 

@@ -10,8 +10,16 @@ const CLIENT_BUSY_CORES: f64 = 0.9;
 
 /// The lines about the load, as a label and its phrases. `{name}` stands for a result, and a phrase is left out
 /// if the report lacks that result.
-const LOAD_LINES: [(&str, &[&str]); 4] = [
-    ("Topic", &["{topic}", "partitions: {partitions}"]),
+const LOAD_LINES: [(&str, &[&str]); 5] = [
+    ("Topic", &["{topic}", "topics: {topics}", "partitions: {partitions}", "replicas: {replicas}"]),
+    (
+        "Clients",
+        &[
+            "producers: {producers}",
+            "consumers: {consumers}",
+            "groups per topic: {groups}, commits: {commits}",
+        ],
+    ),
     ("Records", &["{records} in {seconds} s", "arrivals: {arrivals}"]),
     (
         "Throughput",
@@ -34,7 +42,9 @@ const USAGE_PHRASES: [&str; 4] = [
 ];
 
 /// Results that the summary leaves out.
-const DETAILS: [&str; 8] = [
+const DETAILS: [&str; 10] = [
+    "joins",
+    "batch_bytes_read",
     "threads",
     "records_due",
     "records_read",
@@ -95,6 +105,12 @@ fn warnings(report: &Report) -> Vec<String> {
     {
         warnings.push("Closed-loop latency hides stalls; pass --rate to measure latency.".to_owned());
     }
+    if result("records_early") > 0.0 {
+        warnings.push("Records arrived before they were sent; the hosts' clocks differ.".to_owned());
+    }
+    if result("records_unstamped") > 0.0 {
+        warnings.push("Records without a send time have no latency; use produce --end-to-end.".to_owned());
+    }
     let thread_seconds = result("seconds") * result("threads").max(1.0);
     if result("seconds") >= 1.0 && result("client_cpu_s") >= CLIENT_BUSY_CORES * thread_seconds {
         warnings.push("loadgen's threads were fully busy, so the broker may be faster than this.".to_owned());
@@ -124,6 +140,9 @@ fn fill(report: &Report, prefix: &str, phrases: &[&str], covered: &mut Vec<Strin
 fn label(name: &str) -> String {
     let name = match (name, name.split_once('_')) {
         ("partitions_each", _) => "partitions per topic",
+        ("backlog_build_s", _) => "seconds to build backlog",
+        ("backlog_drain_s", _) => "seconds to drain backlog",
+        ("warmup_records", _) => "warm-up records",
         ("creating_seconds", _) => "seconds to create",
         ("deleting_seconds", _) => "seconds to delete",
         ("until_leaders_seconds", _) => "seconds until all had leaders",

@@ -2,7 +2,8 @@
 //!
 //! All counters are thread-local cells. At the end of each interval, a task on the thread sends the current
 //! window to the recorder, which merges the threads, so the hot path shares nothing and takes no locks. If
-//! the recorder's channel is full, the window stays open and is sent with the next one.
+//! the recorder's channel is full, the window stays open and is sent with the next one. Whatever is
+//! counted during the warm-up is discarded at its end.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -23,15 +24,23 @@ use crate::limits::STOP_POLL_INTERVAL;
 
 /// A flag that ends the run early. It is set by a signal or by a failed part.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct StopFlag(Arc<AtomicBool>);
+pub(crate) struct StopFlag {
+    own: Arc<AtomicBool>,
+    parent: Option<Arc<Self>>,
+}
 
 impl StopFlag {
+    /// Returns a flag that is set with this one, and that can also be set alone.
+    pub(crate) fn child(&self) -> Self {
+        Self { own: Arc::default(), parent: Some(Arc::new(self.clone())) }
+    }
+
     pub(crate) fn set(&self) {
-        self.0.store(true, Ordering::Relaxed);
+        self.own.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn is_set(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
+        self.own.load(Ordering::Relaxed) || self.parent.as_deref().is_some_and(Self::is_set)
     }
 }
 
@@ -130,8 +139,10 @@ pub(crate) enum Message {
 #[derive(Clone, Debug)]
 pub(crate) struct RecorderLink {
     pub(crate) part: usize,
-    /// The start of the run, from which intervals are counted.
+    /// The start of the load.
     pub(crate) started: Instant,
+    /// The end of the warm-up, from which intervals are counted.
+    pub(crate) counted_from: Instant,
     pub(crate) interval: Duration,
     pub(crate) stop: StopFlag,
     pub(crate) recorder: SyncSender<Message>,
@@ -140,8 +151,16 @@ pub(crate) struct RecorderLink {
 impl RecorderLink {
     /// Reports that the part has started.
     pub(crate) fn begin(&self, goal: Goal) {
+        let at = reactor::now().max(self.counted_from);
         // The recorder may already be gone, which is not an error.
-        let _ = self.recorder.send(Message::Started { part: self.part, at: reactor::now(), goal });
+        let _ = self.recorder.send(Message::Started { part: self.part, at, goal });
+    }
+
+    /// Blocks until `deadline` or until the part is stopping.
+    pub(crate) fn block_until(&self, deadline: Instant) {
+        while reactor::now() < deadline && !self.stop.is_set() {
+            std::thread::sleep(deadline.since(reactor::now()).min(STOP_POLL_INTERVAL));
+        }
     }
 
     /// Reports that the part has finished.
@@ -167,8 +186,10 @@ pub(crate) struct Tally {
     opened: Cell<Instant>,
     /// The sum of all windows sent so far.
     total: RefCell<Window>,
-    /// A copy of the open loop's arrivals, used to count due records even when the producer falls behind.
-    schedule: RefCell<Option<ArrivalSchedule>>,
+    /// When this thread began to count, or `None` during the warm-up.
+    counting_since: Cell<Option<Instant>>,
+    /// Copies of the open loops' arrivals, used to count due records even when a producer falls behind.
+    schedules: RefCell<Vec<ArrivalSchedule>>,
     /// The current lag: records that are due (open loop) or queued (closed loop) but not yet complete.
     outstanding: Cell<i64>,
     stop: Notify,
@@ -177,12 +198,14 @@ pub(crate) struct Tally {
 impl Tally {
     /// Creates the tally and spawns the task that sends its windows to the recorder.
     pub(crate) fn start(link: RecorderLink) -> Rc<Self> {
+        let now = reactor::now();
         let tally = Rc::new(Self {
+            counting_since: Cell::new((now >= link.counted_from).then_some(now)),
             link,
             window: RefCell::default(),
-            opened: Cell::new(reactor::now()),
+            opened: Cell::new(now),
             total: RefCell::default(),
-            schedule: RefCell::default(),
+            schedules: RefCell::default(),
             outstanding: Cell::new(0),
             stop: Notify::new(),
         });
@@ -191,10 +214,13 @@ impl Tally {
     }
 
     async fn tick(self: Rc<Self>) {
-        let mut next = self.link.started;
+        let mut next = self.link.counted_from;
         let mut stop_notified = false;
         loop {
             let now = reactor::now();
+            if !self.is_counting() && now >= self.link.counted_from {
+                self.end_warmup(now);
+            }
             while next <= now {
                 next = next + self.link.interval;
             }
@@ -204,10 +230,39 @@ impl Tally {
                 self.stop.notify_all();
             }
             let now = reactor::now();
-            if now >= next {
+            if !self.is_counting() {
+                // Keeps the work of counting the due records from piling up until the end of the warm-up.
+                self.update_lag(now);
+            } else if now >= next {
                 self.send(now);
             }
         }
+    }
+
+    /// Discards the window. Records that are due but unacknowledged stay due, because they will be counted.
+    fn end_warmup(&self, now: Instant) {
+        self.update_lag(now);
+        let mut window = self.window.borrow_mut();
+        self.total.borrow_mut().due = window.due.saturating_sub(window.records);
+        window.reset();
+        self.opened.set(now);
+        self.counting_since.set(Some(now));
+    }
+
+    /// Returns whether the warm-up is over.
+    pub(crate) fn is_counting(&self) -> bool {
+        self.counting_since.get().is_some()
+    }
+
+    /// Returns the later of `started` and the end of the warm-up.
+    pub(crate) fn counted_since(&self, started: Instant) -> Instant {
+        started.max(self.counting_since.get().unwrap_or(self.link.counted_from))
+    }
+
+    /// Returns `goal` with its duration extended by the rest of the warm-up.
+    pub(crate) fn with_warmup(&self, goal: Goal) -> Goal {
+        let warmup_s = self.link.counted_from.since(reactor::now()).as_secs_f64();
+        Goal { seconds: goal.seconds.map(|seconds| seconds + warmup_s), ..goal }
     }
 
     /// Returns whether the run is stopping.
@@ -229,14 +284,7 @@ impl Tally {
         if self.is_stopping() {
             return None;
         }
-        let (mut future, mut stopped) = (pin!(future), pin!(self.stop.notified()));
-        poll_fn(|context| {
-            if let Poll::Ready(output) = future.as_mut().poll(context) {
-                return Poll::Ready(Some(output));
-            }
-            stopped.as_mut().poll(context).map(|()| None)
-        })
-        .await
+        unless(self.stop.notified(), future).await
     }
 
     /// Adds `delta` records to the lag.
@@ -244,22 +292,28 @@ impl Tally {
         self.outstanding.set(self.outstanding.get() + delta);
     }
 
-    /// Starts counting the arrivals of `schedule` as due.
-    pub(crate) fn start_schedule(&self, schedule: ArrivalSchedule) {
-        *self.schedule.borrow_mut() = Some(schedule);
+    /// Returns the current lag.
+    pub(crate) fn lag(&self) -> u64 {
+        self.outstanding.get().max(0) as u64
     }
 
-    /// Stops counting arrivals as due.
-    pub(crate) fn end_schedule(&self) {
-        self.update_lag(reactor::now());
-        if let Some(schedule) = &mut *self.schedule.borrow_mut() {
-            schedule.remaining = 0;
-        }
+    /// Starts counting the arrivals of `schedule` as due, and returns its number.
+    pub(crate) fn start_schedule(&self, schedule: ArrivalSchedule) -> usize {
+        let mut schedules = self.schedules.borrow_mut();
+        schedules.push(schedule);
+        schedules.len() - 1
+    }
+
+    /// Stops counting the arrivals of a schedule as due.
+    pub(crate) fn end_schedule(&self, number: usize) {
+        let schedule = &mut self.schedules.borrow_mut()[number];
+        self.count_due(schedule, reactor::now());
+        schedule.remaining = 0;
     }
 
     /// Adds queued records to the lag in a closed loop. In an open loop, the schedule accounts for them.
     pub(crate) fn count_queued(&self, records: u64) {
-        if self.schedule.borrow().is_none() {
+        if self.schedules.borrow().is_empty() {
             self.outstanding.set(self.outstanding.get() + records as i64);
         }
     }
@@ -296,6 +350,9 @@ impl Tally {
 
     /// Sends the last window and returns the totals.
     pub(crate) fn finish(&self) -> Window {
+        if !self.is_counting() {
+            return Window::default();
+        }
         let now = reactor::now();
         self.update_lag(now);
         let window = self.window.replace(Window::default());
@@ -309,18 +366,21 @@ impl Tally {
 
     /// Updates the window's due count and lag up to `now`.
     fn update_lag(&self, now: Instant) {
-        let mut due = 0_u64;
-        if let Some(schedule) = &mut *self.schedule.borrow_mut() {
-            let until = schedule.end.map_or(now, |end| end.min(now));
-            while schedule.remaining > 0 && schedule.arrivals.take(until).is_some() {
-                schedule.remaining -= 1;
-                due += 1;
-            }
+        for schedule in self.schedules.borrow_mut().iter_mut() {
+            self.count_due(schedule, now);
         }
+        self.window.borrow_mut().lag = self.lag();
+    }
+
+    fn count_due(&self, schedule: &mut ArrivalSchedule, now: Instant) {
+        let until = schedule.end.map_or(now, |end| end.min(now));
+        let mut due = 0;
+        while due < schedule.remaining && schedule.arrivals.take(until).is_some() {
+            due += 1;
+        }
+        schedule.remaining -= due;
         self.add_lag(due as i64);
-        let mut window = self.window.borrow_mut();
-        window.due += due;
-        window.lag = self.outstanding.get().max(0) as u64;
+        self.window.borrow_mut().due += due;
     }
 
     fn message(&self, now: Instant, window: Window) -> Message {
@@ -344,6 +404,18 @@ impl Tally {
     }
 }
 
+/// Awaits `future`. Returns `None` if `stopped` completes first.
+pub(crate) async fn unless<F: Future>(stopped: impl Future<Output = ()>, future: F) -> Option<F::Output> {
+    let (mut future, mut stopped) = (pin!(future), pin!(stopped));
+    poll_fn(|context| {
+        if let Poll::Ready(output) = future.as_mut().poll(context) {
+            return Poll::Ready(Some(output));
+        }
+        stopped.as_mut().poll(context).map(|()| None)
+    })
+    .await
+}
+
 #[cfg(test)]
 pub(crate) mod tests {
     use std::sync::mpsc::{Receiver, sync_channel};
@@ -355,7 +427,8 @@ pub(crate) mod tests {
     pub(crate) fn link(interval: Duration) -> (RecorderLink, Receiver<Message>) {
         let (recorder, messages) = sync_channel(100);
         let started = reactor::now();
-        (RecorderLink { part: 0, started, interval, stop: StopFlag::default(), recorder }, messages)
+        let stop = StopFlag::default();
+        (RecorderLink { part: 0, started, counted_from: started, interval, stop, recorder }, messages)
     }
 
     fn windows(messages: &Receiver<Message>) -> Vec<Window> {
@@ -402,6 +475,30 @@ pub(crate) mod tests {
         let total = reactor::Builder::new("test").run(work).unwrap();
         assert_eq!((total.due, total.lag), (150, 110), "due records should be capped at the record limit");
         assert_eq!(windows(&messages).last().unwrap().lag, 110);
+    }
+
+    #[test]
+    fn warmup_is_discarded_but_its_unacknowledged_records_stay_due() {
+        let (link, messages) = link(Duration::from_secs(1));
+        let work = || async move {
+            let started = reactor::now();
+            let tally =
+                Tally::start(RecorderLink { counted_from: started + Duration::from_millis(100), ..link });
+            let arrivals = ArrivalPattern::new(None, 1000.0).unwrap().unwrap().start(started, (0, 1), 0);
+            tally.start_schedule(ArrivalSchedule { arrivals, remaining: 50, end: None });
+            tally.count_records(30, 300);
+            tally.record("latency", Duration::from_secs(9), 30);
+            while !tally.is_counting() {
+                reactor::sleep(Duration::from_millis(10)).await;
+            }
+            tally.count_records(20, 200);
+            tally.record("latency", Duration::from_millis(1), 20);
+            tally.finish()
+        };
+        let total = reactor::Builder::new("test").run(work).unwrap();
+        assert_eq!((total.due, total.records, total.bytes), (20, 20, 200));
+        assert!(total.latencies.get("latency").percentile_ms(100.0) < 2.0);
+        assert_eq!(windows(&messages).iter().map(|window| window.records).sum::<u64>(), 20);
     }
 
     #[test]

@@ -9,13 +9,15 @@ use reactor::Builder;
 use crate::args::TargetArgs;
 use crate::client::{ClientError, Cluster, PartitionLeader, Topic};
 use crate::tally::{RecorderLink, Tally, Window};
+use crate::team::Team;
+use crate::topic_set::TopicSet;
 
-/// The partitions assigned to one worker thread.
+/// The partitions assigned to one worker thread, or to one of several clients that [`divide`] gives a thread.
 #[derive(Clone, Debug)]
 pub(crate) struct ThreadAssignment {
-    /// The thread's index, counted from 0.
+    /// The index of the thread or client, counted from 0.
     pub(crate) thread: usize,
-    /// The total number of worker threads.
+    /// The total number of threads or clients.
     pub(crate) threads: usize,
     pub(crate) topic: Topic,
     pub(crate) partitions: Vec<PartitionLeader>,
@@ -58,6 +60,50 @@ pub(crate) fn assign_partitions(target: &TargetArgs) -> Result<Vec<ThreadAssignm
         partitions: topic.partitions.iter().skip(thread).step_by(threads).copied().collect(),
     };
     Ok((0..threads).map(assignment).collect())
+}
+
+/// How the clients of a topic share it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Sharing {
+    /// This many clients each get all partitions.
+    Whole(usize),
+    /// The clients divide the partitions, and are as many as it takes to occupy the threads.
+    Sliced,
+}
+
+/// Returns how many clients [`divide`] creates for each topic.
+pub(crate) fn clients_per_topic(
+    topics: &TopicSet,
+    sharing: Sharing,
+    threads_each: usize,
+    team: &Team,
+) -> usize {
+    let partitions = topics.0.iter().map(|each| each.topic.partitions.len());
+    match sharing {
+        Sharing::Whole(clients) => clients,
+        Sharing::Sliced => partitions.fold((threads_each * team.size).div_ceil(topics.0.len()), usize::min),
+    }
+}
+
+/// Creates the clients of all topics, numbered topic by topic, and deals them to the threads of all workers.
+/// Returns the clients of each of this worker's threads. There is at least one thread, which may have none.
+pub(crate) fn divide(
+    topics: &TopicSet,
+    sharing: Sharing,
+    threads_each: usize,
+    team: &Team,
+) -> Vec<Vec<ThreadAssignment>> {
+    let threads = threads_each * team.size;
+    let per_topic = clients_per_topic(topics, sharing, threads_each, team);
+    let slices = if sharing == Sharing::Sliced { per_topic } else { 1 };
+    let clients = topics.0.len() * per_topic;
+    let client = |index: usize| {
+        let topic = topics.0[index / per_topic].topic.clone();
+        let partitions = topic.partitions.iter().skip(index % slices).step_by(slices).copied().collect();
+        ThreadAssignment { thread: index, threads: clients, topic, partitions }
+    };
+    let used = team.threads(threads).filter(|(thread, _)| *thread < clients.max(team.size));
+    used.map(|(thread, _)| (thread..clients).step_by(threads).map(client).collect()).collect()
 }
 
 /// Runs `work` for each assignment on its own reactor thread, pinned round-robin to `cores` if any are given.
@@ -115,6 +161,7 @@ mod tests {
         let link = RecorderLink {
             part: 0,
             started: reactor::now(),
+            counted_from: reactor::now(),
             interval: Duration::from_secs(1),
             stop: StopFlag::default(),
             recorder,
@@ -132,7 +179,8 @@ mod tests {
 
     #[test]
     fn portions_add_up_to_total() {
-        let topic = Topic { name: "t".into(), id: wire::kafka::Uuid::ZERO, partitions: Vec::new() };
+        let topic =
+            Topic { name: "t".into(), id: wire::kafka::Uuid::ZERO, replicas: 1, partitions: Vec::new() };
         for (threads, total) in [(1, 10), (3, 10), (4, 3), (7, 0)] {
             let assignment =
                 |thread| ThreadAssignment { thread, threads, topic: topic.clone(), partitions: Vec::new() };

@@ -6,15 +6,9 @@ use serde_derive::Serialize;
 use crate::process::Usage;
 use crate::usage_source::UsageSource;
 
-/// The process being sampled.
-enum Target {
-    Client,
-    Broker(UsageSource),
-}
-
 /// A time series of one process's resource usage.
 pub(crate) struct UsageSeries {
-    target: Target,
+    source: &'static str,
     first: Option<(Instant, Usage)>,
     last: Option<(Instant, Usage)>,
     resident_bytes_max: u64,
@@ -45,27 +39,23 @@ pub(crate) struct UsageRecord {
 impl UsageSeries {
     /// Starts a series for loadgen itself.
     pub(crate) fn client(now: Instant) -> Self {
-        Self::new(Target::Client, now)
-    }
-
-    pub(crate) fn broker(usage_source: UsageSource, now: Instant) -> Self {
-        Self::new(Target::Broker(usage_source), now)
-    }
-
-    fn new(target: Target, now: Instant) -> Self {
-        let mut series =
-            Self { target, first: None, last: None, resident_bytes_max: 0, intervals: Vec::new() };
+        let mut series = Self::new("proc");
         series.sample(now, now);
         series
     }
 
-    /// Takes a sample and adds an interval since the previous one. The sample is skipped if the process is
-    /// unavailable, for example during a restart.
+    fn new(source: &'static str) -> Self {
+        Self { source, first: None, last: None, resident_bytes_max: 0, intervals: Vec::new() }
+    }
+
+    /// Takes a sample of loadgen itself.
     pub(crate) fn sample(&mut self, started: Instant, now: Instant) {
-        let usage = match &self.target {
-            Target::Client => Usage::of_process("self").ok(),
-            Target::Broker(usage_source) => usage_source.usage().ok().flatten(),
-        };
+        self.add(Usage::of_process("self").ok(), started, now);
+    }
+
+    /// Adds an interval since the previous sample. `usage` is `None` if the process is unavailable, for example
+    /// during a restart.
+    fn add(&mut self, usage: Option<Usage>, started: Instant, now: Instant) {
         let Some(usage) = usage else { return };
         self.resident_bytes_max = self.resident_bytes_max.max(usage.resident_bytes_max);
         if let Some((before, last)) = self.last
@@ -87,16 +77,40 @@ impl UsageSeries {
     pub(crate) fn finish(self) -> Option<UsageRecord> {
         let ((_, first), (_, last)) = self.first.zip(self.last)?;
         Some(UsageRecord {
-            source: match &self.target {
-                Target::Client => "proc",
-                Target::Broker(usage_source) => usage_source.source(),
-            },
+            source: self.source,
             cpu_s: last.cpu_seconds - first.cpu_seconds,
             resident_bytes_max: self.resident_bytes_max,
             written_bytes: difference(first.written_bytes, last.written_bytes),
             read_bytes: difference(first.read_bytes, last.read_bytes),
             intervals: self.intervals,
         })
+    }
+}
+
+/// The series of each measured broker, and of their sum.
+pub(crate) struct BrokerSeries {
+    brokers: UsageSource,
+    each: Vec<UsageSeries>,
+    sum: UsageSeries,
+}
+
+impl BrokerSeries {
+    pub(crate) fn new(brokers: UsageSource, now: Instant) -> Self {
+        let each = brokers.0.iter().map(|_| UsageSeries::new(brokers.source())).collect();
+        let mut series = Self { each, sum: UsageSeries::new(brokers.source()), brokers };
+        series.sample(now, now);
+        series
+    }
+
+    pub(crate) fn sample(&mut self, started: Instant, now: Instant) {
+        let samples: Vec<_> = self.brokers.0.iter().map(|broker| broker.usage().ok().flatten()).collect();
+        self.sum.add(Usage::sum(&samples), started, now);
+        self.each.iter_mut().zip(samples).for_each(|(series, usage)| series.add(usage, started, now));
+    }
+
+    /// Returns the sum, and the record of each broker.
+    pub(crate) fn finish(self) -> (Option<UsageRecord>, Vec<Option<UsageRecord>>) {
+        (self.sum.finish(), self.each.into_iter().map(UsageSeries::finish).collect())
     }
 }
 
@@ -127,8 +141,9 @@ mod tests {
     }
 
     #[test]
-    fn missing_process_has_no_usage() {
-        let now = reactor::now();
-        assert!(UsageSeries::broker(UsageSource::Process(0), now).finish().is_none());
+    fn sum_is_unknown_if_a_broker_is_missing() {
+        let brokers = UsageSource::new(&[std::process::id(), 0], &[]).unwrap().unwrap();
+        let (sum, each) = BrokerSeries::new(brokers, reactor::now()).finish();
+        assert!(sum.is_none() && each[0].is_some() && each[1].is_none());
     }
 }

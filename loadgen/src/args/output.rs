@@ -28,13 +28,18 @@ pub(crate) struct OutputArgs {
     /// Reporting interval of the time series, in seconds.
     #[arg(long, global = true, default_value = "1", value_name = "S", value_parser = parse::interval)]
     pub(crate) interval: Duration,
-    /// Process ID of a local broker whose CPU time, memory and disk writes to record.
-    #[arg(long, global = true)]
-    pub(crate) pid: Option<u32>,
-    /// The broker's metrics endpoint, scraped before and after the run. Without --pid, it is also the source
-    /// of the broker's CPU time and memory. For HTTPS with a private CA, set `SSL_CERT_FILE`.
+    /// Run the load for this many seconds before anything is counted. --seconds counts from then.
+    #[arg(long, global = true, value_name = "S", value_parser = parse::seconds)]
+    pub(crate) warmup: Option<f64>,
+    /// Process ID of a local broker whose CPU time, memory and disk writes to record. Repeat it for each
+    /// broker.
+    #[arg(long, global = true, value_delimiter = ',')]
+    pub(crate) pid: Vec<u32>,
+    /// A broker's metrics endpoint, scraped at the start and the end of the run. Repeat it for each broker, in
+    /// the order of --pid. Without --pid, it is also the source of the broker's CPU time and memory. For HTTPS
+    /// with a private CA, set `SSL_CERT_FILE`.
     #[arg(long, global = true, value_name = "URL")]
-    pub(crate) metrics: Option<MetricsUrl>,
+    pub(crate) metrics: Vec<MetricsUrl>,
     /// Attach a note to the run, such as the disk model or the broker configuration.
     #[arg(long = "note", global = true, value_name = "NAME=VALUE", value_parser = parse::name_and_value)]
     pub(crate) notes: Vec<(String, String)>,

@@ -1,5 +1,8 @@
 //! Producer options: the amount, schedule and shape of the load, and how it is sent.
 
+use std::fs::File;
+use std::io::Read as _;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
@@ -10,6 +13,8 @@ use crate::accumulator::BatchSettings;
 use crate::arrivals::{ArrivalPattern, ArrivalsSpec};
 use crate::client::ClientError;
 use crate::distributions::{HeaderShape, KeyDistribution, SizeDistribution};
+use crate::limits::VALUE_BYTES_MAX;
+use crate::payload::Repetition;
 use crate::records::RecordShape;
 use crate::sender::SendSettings;
 use crate::tally::Goal;
@@ -51,6 +56,12 @@ pub(crate) struct WriteArgs {
     /// capital letters (about 0.4).
     #[arg(long, value_name = "FRACTION", value_parser = parse::fraction)]
     compressibility: Option<f64>,
+    /// Use only this many different values, in turn. Needs a fixed --size.
+    #[arg(long, value_name = "N", value_parser = parse::count)]
+    payloads: Option<usize>,
+    /// Use the content of this file as every value. Its length must equal --size.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["payloads", "compressibility"])]
+    payload_file: Option<PathBuf>,
     /// Maximum batch size before compression.
     #[arg(long, default_value_t = 131_072, value_parser = parse::value_bytes)]
     batch_bytes: usize,
@@ -108,7 +119,40 @@ impl WriteArgs {
             keys: self.keys,
             headers: self.headers,
             compressibility: self.compressibility,
+            repetition: self.repetition().map_err(ClientError::Usage)?,
         })
+    }
+
+    fn repetition(&self) -> Result<Repetition, String> {
+        match (self.size, self.payloads, &self.payload_file) {
+            (_, None, None) => Ok(Repetition::None),
+            (SizeDistribution::Fixed(bytes), Some(count), _) if count * bytes <= VALUE_BYTES_MAX => {
+                Ok(Repetition::Values { count, bytes })
+            }
+            (SizeDistribution::Fixed(bytes), Some(count), _) => {
+                Err(format!("--payloads {count} of {bytes} bytes exceed {} MiB", VALUE_BYTES_MAX >> 20))
+            }
+            (SizeDistribution::Fixed(bytes), None, Some(path)) => {
+                let mut value = Vec::new();
+                let read =
+                    File::open(path).and_then(|file| file.take(bytes as u64 + 1).read_to_end(&mut value));
+                match read
+                    .map_err(|error| format!("cannot read --payload-file {}: {error}", path.display()))?
+                {
+                    length if length == bytes => Ok(Repetition::Constant(value.into())),
+                    _ => Err(format!(
+                        "--payload-file {} does not have the record size of {bytes} bytes",
+                        path.display()
+                    )),
+                }
+            }
+            _ => Err("--payloads and --payload-file need a fixed --size".to_owned()),
+        }
+    }
+
+    /// Returns whether the rate is meant to stay the same.
+    pub(crate) fn is_steady(&self) -> bool {
+        self.rate > 0.0 || self.pattern().is_ok_and(|pattern| pattern.is_none())
     }
 
     /// Returns the arrival pattern, or `None` for a closed loop.

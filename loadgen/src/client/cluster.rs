@@ -15,7 +15,7 @@ use wire::kafka::init_producer_id::InitProducerIdRequest;
 use wire::kafka::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use wire::kafka::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponseTopic};
 use wire::kafka::{ErrorCode, Str, Uuid};
-use wire_client::brokers::{Brokers, address};
+use wire_client::brokers::{Brokers, coordinator_address};
 
 use super::connection::Connection;
 use super::error::ClientError;
@@ -46,6 +46,8 @@ pub(crate) struct PartitionLeader {
 pub(crate) struct Topic {
     pub(crate) name: Str,
     pub(crate) id: Uuid,
+    /// The number of replicas of the first partition.
+    pub(crate) replicas: usize,
     /// The partitions, sorted by index.
     pub(crate) partitions: Vec<PartitionLeader>,
 }
@@ -256,18 +258,19 @@ impl Cluster {
 
     /// Opens a new connection to the coordinator of a group.
     pub(crate) async fn connect_to_group_coordinator(&self, group: &Str) -> Result<Connection, ClientError> {
-        let request = FindCoordinatorRequest { coordinator_keys: vec![group.clone()], ..Default::default() };
-        let response = self.connection().await?.call_with_timeout(self.timeout, &request).await;
-        let context = format!("cannot find the coordinator of group {group}");
-        match response.inspect_err(|_| self.reset_connection())?.coordinators.first() {
-            Some(found) if found.error_code == 0 => {
-                Connection::open(&address(&found.host, found.port), &self.config.security).await
-            }
-            Some(found) => {
-                Err(ClientError::broker(context, found.error_code, found.error_message.as_deref()))
-            }
-            None => Err(ClientError::Corrupt(context)),
-        }
+        let connection = self.connection().await?;
+        let request = if connection.version::<FindCoordinatorRequest>()? >= 4 {
+            FindCoordinatorRequest { coordinator_keys: vec![group.clone()], ..Default::default() }
+        } else {
+            FindCoordinatorRequest { key: group.clone(), ..Default::default() }
+        };
+        let response = connection.call_with_timeout(self.timeout, &request).await;
+        let response = response.inspect_err(|_| self.reset_connection())?;
+        let address = coordinator_address(&response).map_err(|code| {
+            let message = response.coordinators.first().and_then(|found| found.error_message.as_deref());
+            ClientError::broker(format!("cannot find the coordinator of group {group}"), code, message)
+        })?;
+        Connection::open(&address, &self.config.security).await
     }
 
     /// Sets configs of a group, which need not exist yet.
@@ -440,5 +443,6 @@ fn topic_from_metadata(name: &str, described: &MetadataResponseTopic) -> Result<
         return Err(failed(ErrorCode::LeaderNotAvailable.code()));
     }
     partitions.sort_unstable_by_key(|partition| partition.partition);
-    Ok(Topic { name: name.to_owned().into(), id: described.topic_id, partitions })
+    let replicas = described.partitions[0].replica_nodes.len();
+    Ok(Topic { name: name.to_owned().into(), id: described.topic_id, replicas, partitions })
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use reactor::{Priority, Task};
 
 use crate::args::GroupsArgs;
-use crate::client::ClientError;
+use crate::client::{ClientError, Cluster, ConnectConfig};
 use crate::group_member::{FORM, Group, JOIN, LeaveSignal, Member, MemberSettings, REBALANCE};
 use crate::part::{Context, UsageMeter};
 use crate::report::{Latency, Report, WorkTotals};
@@ -23,6 +23,7 @@ const STABLE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 #[derive(Clone)]
 struct Plan {
+    connect_config: ConnectConfig,
     settings: MemberSettings,
     groups: usize,
     members: usize,
@@ -37,8 +38,8 @@ pub(super) fn run(args: &GroupsArgs, context: &Context) -> Result<Report, Client
     let partitions = assignments[0].topic.partitions.len();
     let threads = args.target.cluster.threads.min(args.groups);
     let plan = Plan {
+        connect_config: args.target.cluster.connect_config()?,
         settings: MemberSettings {
-            connect_config: args.target.cluster.connect_config()?,
             topic: args.target.topic.clone(),
             partitions,
             heartbeat_interval: Duration::from_millis(args.heartbeat_ms),
@@ -87,12 +88,14 @@ pub(super) fn run(args: &GroupsArgs, context: &Context) -> Result<Report, Client
 
 /// Runs this thread's groups and returns their total number of rebalances.
 async fn run_worker(thread: usize, tally: Rc<Tally>, plan: Plan) -> Result<u64, ClientError> {
+    let cluster = Rc::new(Cluster::connect(&plan.connect_config).await?);
     let settings = Rc::new(plan.settings.clone());
     let groups: Vec<Task<Result<u64, ClientError>>> = (thread..plan.groups)
         .step_by(plan.threads)
         .map(|number| {
             let group = Group::new(format!("loadgen-{:x}-{number}", plan.run_id));
             let driver = GroupDriver {
+                cluster: cluster.clone(),
                 group,
                 members: VecDeque::new(),
                 settings: settings.clone(),
@@ -112,6 +115,7 @@ type MemberHandle = (Rc<LeaveSignal>, Task<Result<(), ClientError>>);
 
 /// Drives the membership changes of one group. Members are kept oldest first.
 struct GroupDriver {
+    cluster: Rc<Cluster>,
     group: Rc<Group>,
     members: VecDeque<MemberHandle>,
     settings: Rc<MemberSettings>,
@@ -161,9 +165,8 @@ impl GroupDriver {
     fn add_member(&mut self) {
         let leave_signal = Rc::new(LeaveSignal::default());
         let (settings, group, tally) = (self.settings.clone(), self.group.clone(), self.tally.clone());
-        let member = Member::new(settings, group, tally, leave_signal.clone());
-        self.members
-            .push_back((leave_signal, reactor::spawn(Priority::Latency, "group-member", member.run())));
+        let member = Member::new(self.cluster.clone(), settings, group, tally).run(leave_signal.clone());
+        self.members.push_back((leave_signal, reactor::spawn(Priority::Latency, "group-member", member)));
     }
 
     /// Makes the oldest member leave the group.
@@ -187,7 +190,7 @@ impl GroupDriver {
             if started.elapsed() > limit {
                 let context = format!("group {} did not become stable", self.group.name);
                 return Err(ClientError::Timeout {
-                    address: self.settings.connect_config.bootstrap.clone(),
+                    address: self.cluster.config().bootstrap.clone(),
                     context,
                 });
             }

@@ -27,7 +27,8 @@ use crate::report::{Latency, Report, WorkTotals};
 use crate::send_stats::SendStats;
 use crate::sender::{Completion, SendSettings, SenderMetrics};
 use crate::tally::{Goal, Tally};
-use crate::threads::{self, ThreadAssignment};
+use crate::threads::{self, Sharing, ThreadAssignment};
+use crate::topic_set::TopicSet;
 
 const END_TO_END: &str = "end_to_end";
 const PRODUCE: &str = "produce";
@@ -45,16 +46,25 @@ struct Plan {
     seed: u64,
 }
 
+/// The totals of one thread.
+struct ThreadResult {
+    started: Instant,
+    sent: SendStats,
+    batch_bytes_read: u64,
+}
+
 /// Consumer progress, shared between a thread's consumer tasks and its producer.
 struct ConsumerProgress {
     count: Cell<u64>,
+    /// The size of the batches that were read after the warm-up.
+    batch_bytes: Cell<u64>,
     error: RefCell<Option<ClientError>>,
     tally: Rc<Tally>,
     changed: Notify,
     run_id: u64,
 }
 
-pub(super) fn run(args: &LatencyArgs, context: &Context) -> Result<Report, ClientError> {
+pub(super) fn run(args: &LatencyArgs, topics: &TopicSet, context: &Context) -> Result<Report, ClientError> {
     let timeout = args.target.timeout();
     let pattern = args.write.pattern()?;
     let mut plan = Plan {
@@ -74,8 +84,10 @@ pub(super) fn run(args: &LatencyArgs, context: &Context) -> Result<Report, Clien
         plan.send.batches.linger = Duration::ZERO;
     }
     let goal = plan.goal;
-    let assignments = threads::assign_partitions(&args.target)?;
-    let (threads, partitions) = (assignments.len(), assignments[0].topic.partitions.len());
+    let assignments =
+        threads::divide(topics, Sharing::Sliced, args.target.cluster.threads, &context.team).concat();
+    let mut report = topics.report(&args.target, assignments.len());
+    report.put("producers", assignments.len());
     let meter = UsageMeter::start(context)?;
     context.link.begin(goal);
     let (results, totals) =
@@ -83,19 +95,17 @@ pub(super) fn run(args: &LatencyArgs, context: &Context) -> Result<Report, Clien
             run_worker(assignment, tally, plan)
         })?;
     let mut stats = SendStats::new();
-    let started = results.iter().map(|(started, _)| *started).min().unwrap_or_else(reactor::now);
-    for (_, thread_stats) in results {
-        stats.add(thread_stats);
+    let started = results.iter().map(|thread| thread.started).min().unwrap_or_else(reactor::now);
+    let batch_bytes_read: u64 = results.iter().map(|thread| thread.batch_bytes_read).sum();
+    for thread in results {
+        stats.add(thread.sent);
     }
 
-    let mut report = Report::new();
-    report.put("topic", args.target.topic.as_str());
-    report.put("partitions", partitions);
-    report.put("threads", threads);
     put_arrivals(&mut report, &args.write, &totals)?;
     put_sent(&mut report, &stats, started);
     let (end_to_end, produce) = (totals.latencies.get(END_TO_END), totals.latencies.get(PRODUCE));
     report.put("records_read", end_to_end.count());
+    report.put("batch_bytes_read", batch_bytes_read);
     report.put_latency(Latency { name: END_TO_END, from, to: "reading", histogram: end_to_end });
     report.put_latency(Latency { name: PRODUCE, from, to: "acknowledgement", histogram: produce });
     let work = WorkTotals { records: stats.records, bytes: stats.value_bytes, requests: stats.requests };
@@ -107,12 +117,13 @@ async fn run_worker(
     assignment: ThreadAssignment,
     tally: Rc<Tally>,
     plan: Plan,
-) -> Result<(Instant, SendStats), ClientError> {
+) -> Result<ThreadResult, ClientError> {
     let cluster = Rc::new(Cluster::connect(&plan.connect_config).await?);
     let topic = cluster.topic(&assignment.topic.name).await?;
     let starts = cluster.offsets(&topic.name, &assignment.partitions, LATEST).await?;
     let progress = Rc::new(ConsumerProgress {
         count: Cell::new(0),
+        batch_bytes: Cell::new(0),
         error: RefCell::default(),
         tally: tally.clone(),
         changed: Notify::new(),
@@ -125,8 +136,9 @@ async fn run_worker(
     }
     let metrics = SenderMetrics { tally: tally.clone(), latency: PRODUCE, completion: Completion::Consumed };
     let producer = Producer::open(&cluster, &assignment, plan.send, plan.guarantee.clone(), metrics).await?;
-    let stop = StopCondition::for_thread(plan.goal, &assignment);
-    let mut source = RecordSource::new(plan.shape, plan.seed, assignment.index_and_count(), STAMP_BYTES);
+    let stop = StopCondition::for_thread(tally.with_warmup(plan.goal), &assignment);
+    let mut source =
+        RecordSource::new(plan.shape.clone(), plan.seed, assignment.index_and_count(), STAMP_BYTES);
     let started = reactor::now();
     let write = |producer: &Producer, number: u64, intended: Instant| {
         let key = source.advance();
@@ -143,12 +155,16 @@ async fn run_worker(
     }
     let stats = producer.finish().await?;
     let timeout = if tally.is_stopping() { INTERRUPTED_GRACE } else { plan.timeout };
-    match wait_for_consumed(&progress, stats.records, timeout).await {
+    match wait_for_consumed(&progress, stats.all_records(), timeout).await {
         // Unconsumed records are not an error if the run was interrupted.
         Err(ClientError::Corrupt(_)) if tally.is_stopping() => {}
         result => result?,
     }
-    Ok((started, stats))
+    Ok(ThreadResult {
+        started: tally.counted_since(started),
+        sent: stats,
+        batch_bytes_read: progress.batch_bytes.get(),
+    })
 }
 
 /// Produces one record at a time and waits for it to be consumed.
@@ -202,6 +218,9 @@ async fn consume(mut fetcher: Fetcher, progress: Rc<ConsumerProgress>) {
                 let corrupt = |error| {
                     ClientError::Corrupt(format!("batch at offset {}: {error}", batch.header.base_offset))
                 };
+                if progress.tally.is_counting() {
+                    progress.batch_bytes.update(|bytes| bytes + batch.bytes.len() as u64);
+                }
                 for record in Records::new(batch, DECOMPRESSED_BATCH_BYTES_MAX).map_err(corrupt)? {
                     let value = record.map_err(corrupt)?.value.unwrap_or_default();
                     if let Some(intended) = read_stamp(&value, progress.run_id) {

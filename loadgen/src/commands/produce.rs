@@ -1,9 +1,10 @@
 //! `loadgen produce`: produces records at maximum throughput or at a given rate.
 
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use reactor::Instant;
+use reactor::{Instant, Priority, Task};
 
 use super::{mb_per_second, per_second};
 use crate::accumulator::Template;
@@ -11,16 +12,22 @@ use crate::args::{ProduceArgs, WriteArgs};
 use crate::arrivals::ArrivalPattern;
 use crate::client::{ClientError, Cluster, ConnectConfig};
 use crate::distributions::KeyDistribution;
-use crate::limits::TEMPLATES_MAX;
+use crate::limits::{STOP_POLL_INTERVAL, TEMPLATES_MAX, THREAD_UNACKNOWLEDGED_BYTES_MAX};
 use crate::part::{Context, UsageMeter};
+use crate::payload::{STAMP_BYTES, WallClock};
 use crate::producer::{DeliveryGuarantee, Producer, StopCondition};
+use crate::random::mix;
 use crate::records::{RecordShape, RecordSource};
 use crate::report::{Latency, Report, WorkTotals};
 use crate::send_stats::SendStats;
 use crate::sender::{Completion, SendSettings, SenderMetrics};
 use crate::tally::{Goal, Tally, Window};
-use crate::threads::{self, ThreadAssignment};
+use crate::threads::{self, Sharing, ThreadAssignment};
+use crate::topic_set::TopicSet;
 use crate::transaction::{ABORT, COMMIT};
+
+/// About the bytes that a record takes in a batch beside its value.
+const RECORD_OVERHEAD_BYTES: usize = 12;
 
 /// The parameters of a worker thread.
 #[derive(Clone)]
@@ -32,13 +39,22 @@ struct Plan {
     pattern: Option<ArrivalPattern>,
     goal: Goal,
     fresh: bool,
+    sharing: Sharing,
+    /// The clock with which values are stamped, if they are.
+    clock: Option<WallClock>,
     seed: u64,
 }
 
-pub(super) fn run(args: &ProduceArgs, context: &Context) -> Result<Report, ClientError> {
+pub(super) fn run(args: &ProduceArgs, topics: &TopicSet, context: &Context) -> Result<Report, ClientError> {
     let timeout = args.target.timeout();
     let pattern = args.write.pattern()?;
     let settings = args.write.send_settings(timeout, args.target.retry_timeout());
+    let threads_each = args.target.cluster.threads;
+    let sharing = match (args.producers, topics.0.len()) {
+        (Some(producers), _) => Sharing::Whole(producers),
+        (None, 1) => Sharing::Sliced,
+        (None, topics) => Sharing::Whole((threads_each * context.team.size).div_ceil(topics)),
+    };
     let plan = Plan {
         connect_config: args.target.cluster.connect_config()?,
         settings,
@@ -50,8 +66,10 @@ pub(super) fn run(args: &ProduceArgs, context: &Context) -> Result<Report, Clien
         shape: args.write.shape(0)?,
         goal: args.write.goal(pattern.as_ref()),
         pattern,
-        // Batch templates do not support transactions.
-        fresh: args.fresh || args.transaction.is_enabled(),
+        // Batch templates support neither transactions nor stamps.
+        fresh: args.fresh || args.transaction.is_enabled() || args.end_to_end,
+        sharing,
+        clock: args.end_to_end.then_some(context.clock),
         seed: context.seed,
     };
     let (acks, goal) = (plan.settings.acks, plan.goal);
@@ -60,13 +78,14 @@ pub(super) fn run(args: &ProduceArgs, context: &Context) -> Result<Report, Clien
         (None, KeyDistribution::None) if !plan.fresh => "sending",
         (None, _) => "handing over",
     };
-    let assignments = threads::assign_partitions(&args.target)?;
-    let (threads, partitions) = (assignments.len(), assignments[0].topic.partitions.len());
+    let assignments = threads::divide(topics, sharing, threads_each, &context.team);
+    let mut report = topics.report(&args.target, assignments.len());
+    report.put("producers", assignments.iter().map(Vec::len).sum::<usize>());
     let meter = UsageMeter::start(context)?;
     context.link.begin(goal);
     let (results, totals) =
-        threads::run(assignments, &args.target.cluster.pin, &context.link, |assignment, tally| {
-            run_worker(assignment, tally, plan)
+        threads::run(assignments, &args.target.cluster.pin, &context.link, |clients, tally| {
+            run_thread(clients, tally, plan)
         })?;
     let started = results.iter().map(|(started, _)| *started).min().unwrap_or_else(reactor::now);
     let mut stats = SendStats::new();
@@ -74,10 +93,6 @@ pub(super) fn run(args: &ProduceArgs, context: &Context) -> Result<Report, Clien
         stats.add(thread);
     }
 
-    let mut report = Report::new();
-    report.put("topic", args.target.topic.as_str());
-    report.put("partitions", partitions);
-    report.put("threads", threads);
     put_arrivals(&mut report, &args.write, &totals)?;
     put_sent(&mut report, &stats, started);
     let to = if acks == 0 { "handing to the socket" } else { "acknowledgement" };
@@ -111,6 +126,9 @@ pub(super) fn put_arrivals(
 pub(super) fn put_sent(report: &mut Report, stats: &SendStats, started: Instant) {
     let seconds = stats.last_ack.map_or(Duration::ZERO, |last| last.since(started)).as_secs_f64();
     report.put("records", stats.records);
+    if stats.warmup_records > 0 {
+        report.put("warmup_records", stats.warmup_records);
+    }
     report.put("value_bytes", stats.value_bytes);
     report.put("batch_bytes", stats.batch_bytes);
     report.put("batches", stats.batches);
@@ -139,37 +157,103 @@ pub(super) fn put_transactions(report: &mut Report, stats: &SendStats, totals: &
     }
 }
 
-async fn run_worker(
-    assignment: ThreadAssignment,
-    tally: Rc<Tally>,
+/// What the producers of one thread share.
+struct Generator {
     plan: Plan,
+    source: RefCell<RecordSource>,
+    templates: Vec<Template>,
+    started: Instant,
+}
+
+/// Runs the producers of one thread. Returns when their counting began, and their totals.
+async fn run_thread(
+    clients: Vec<ThreadAssignment>,
+    tally: Rc<Tally>,
+    mut plan: Plan,
 ) -> Result<(Instant, SendStats), ClientError> {
-    let cluster = Rc::new(Cluster::connect(&plan.connect_config).await?);
-    cluster.topic(&assignment.topic.name).await?;
-    let mut source = RecordSource::new(plan.shape, plan.seed, assignment.index_and_count(), 0);
-    let templates = build_templates(&mut source, &plan)?;
-    let metrics = SenderMetrics { tally, latency: "latency", completion: Completion::Acknowledged };
-    let producer =
-        Producer::open(&cluster, &assignment, plan.settings, plan.guarantee.clone(), metrics).await?;
-    let stop = StopCondition::for_thread(plan.goal, &assignment);
-    let started = reactor::now();
-    if !templates.is_empty() {
-        producer.run_templates(&templates, &mut source, stop).await;
-        return Ok((started, producer.finish().await?));
-    }
-    let write = |producer: &Producer, number: u64, intended: Instant| {
-        let key = source.advance();
-        producer.push(producer.partition_index(key, number), source.record(), intended);
+    let Some(first) = clients.first() else {
+        return Ok((tally.counted_since(reactor::now()), SendStats::new()));
     };
-    match &plan.pattern {
-        Some(pattern) => {
-            producer
-                .run_open_loop(pattern.start(started, assignment.index_and_count(), plan.seed), stop, write)
-                .await;
-        }
-        None => producer.run_closed_loop(stop, write).await,
+    let cluster = Rc::new(Cluster::connect(&plan.connect_config).await?);
+    // Producers that share partitions also share the keys.
+    let (seed, key_share) = match plan.sharing {
+        Sharing::Whole(_) => (mix(plan.seed ^ first.thread as u64), (0, 1)),
+        Sharing::Sliced => (plan.seed, first.index_and_count()),
+    };
+    let stamp_bytes = if plan.clock.is_some() { STAMP_BYTES } else { 0 };
+    let mut source = RecordSource::new(plan.shape.clone(), seed, key_share, stamp_bytes);
+    let templates = build_templates(&mut source, &plan)?;
+    let metrics =
+        SenderMetrics { tally: tally.clone(), latency: "latency", completion: Completion::Acknowledged };
+    let mut producers = Vec::new();
+    for client in &clients {
+        let mut producer =
+            Producer::open(&cluster, client, plan.settings, plan.guarantee.clone(), metrics.clone()).await?;
+        producer.limit_backlog(THREAD_UNACKNOWLEDGED_BYTES_MAX / clients.len());
+        producers.push(producer);
     }
-    Ok((started, producer.finish().await?))
+    plan.goal = tally.with_warmup(plan.goal);
+    let generator =
+        Rc::new(Generator { plan, source: RefCell::new(source), templates, started: reactor::now() });
+    let spawn = |(client, producer)| {
+        reactor::spawn(Priority::Latency, "produce", generator.clone().produce(client, producer))
+    };
+    let mut stats = SendStats::new();
+    let mut tasks: Vec<_> = clients.into_iter().zip(producers).map(spawn).collect();
+    // Collect producers as they end, so that the failure of one ends the part at once.
+    while let Some(last) = tasks.last_mut() {
+        let ended = match reactor::timeout(STOP_POLL_INTERVAL, last).await {
+            Ok(ended) => tasks.pop().map(|_| ended),
+            Err(_) => match tasks.iter().position(Task::is_finished) {
+                Some(index) => Some(tasks.swap_remove(index).await),
+                None => None,
+            },
+        };
+        stats.add(ended.transpose()?.unwrap_or_default());
+    }
+    Ok((tally.counted_since(generator.started), stats))
+}
+
+impl Generator {
+    async fn produce(
+        self: Rc<Self>,
+        client: ThreadAssignment,
+        producer: Producer,
+    ) -> Result<SendStats, ClientError> {
+        let plan = &self.plan;
+        let stop = StopCondition::for_thread(plan.goal, &client);
+        // The bytes after which records without a key move on to the next partition.
+        let (sticky_bytes, mut round) = match plan.sharing {
+            Sharing::Whole(_) => {
+                (plan.settings.batches.batch_bytes, mix(plan.seed ^ client.thread as u64) >> 32)
+            }
+            Sharing::Sliced => (0, 0),
+        };
+        let mut bytes = 0;
+        let write = |producer: &Producer, _, intended: Instant| {
+            let mut source = self.source.borrow_mut();
+            let key = source.advance();
+            if let Some(clock) = plan.clock {
+                clock.stamp(source.value_mut(), intended);
+            }
+            let record = source.record();
+            let record_bytes = record.value.map_or(0, <[u8]>::len) + RECORD_OVERHEAD_BYTES;
+            if bytes > 0 && bytes + record_bytes > sticky_bytes {
+                (round, bytes) = (round + 1, 0);
+            }
+            bytes += record_bytes;
+            producer.push(producer.partition_index(key, round), record, intended);
+        };
+        match &plan.pattern {
+            Some(pattern) => {
+                let arrivals = pattern.start(self.started, client.index_and_count(), plan.seed);
+                producer.run_open_loop(arrivals, stop, write).await;
+            }
+            None if self.templates.is_empty() => producer.run_closed_loop(stop, write).await,
+            None => producer.run_templates(&self.templates, &self.source, stop).await,
+        }
+        producer.finish().await
+    }
 }
 
 /// Builds the batch templates for a closed loop. Returns none in an open loop, with `--fresh`, or if records

@@ -272,7 +272,8 @@ async fn produce(
         Producer::open(&cluster, &assignment, plan.send, DeliveryGuarantee::Idempotent, metrics).await?;
     let mut stop = StopCondition::for_thread(plan.goal, &assignment);
     stop.records = stop.records.min(QUEUE_RECORDS_MAX);
-    let mut source = RecordSource::new(plan.shape, plan.seed, assignment.index_and_count(), STAMP_BYTES);
+    let mut source =
+        RecordSource::new(plan.shape.clone(), plan.seed, assignment.index_and_count(), STAMP_BYTES);
     let mut latest_by_key = HashMap::new();
     let write = |producer: &Producer, round: u64, intended| {
         let key = source.advance();

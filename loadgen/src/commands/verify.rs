@@ -220,7 +220,8 @@ async fn run_worker(
 
 /// Produces the thread's records, on schedule in an open loop or as fast as possible in a closed loop.
 async fn write(producer: &Producer, assignment: &ThreadAssignment, plan: &Plan, stop: StopCondition) {
-    let mut source = RecordSource::new(plan.shape, plan.seed, assignment.index_and_count(), STAMP_BYTES);
+    let mut source =
+        RecordSource::new(plan.shape.clone(), plan.seed, assignment.index_and_count(), STAMP_BYTES);
     let write = |producer: &Producer, number: u64, intended: Instant| {
         let key = source.advance();
         let index = producer.partition_index(key, number);

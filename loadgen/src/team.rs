@@ -1,0 +1,122 @@
+//! The processes that share a part: this one alone, or one per `--worker`.
+//!
+//! Every worker runs every part, and its threads are a slice of the threads of all workers. The workers agree
+//! through named counters: each adds to its own copy, and [`crate::workers`] replicates the copies within a few
+//! milliseconds. A worker's changes arrive in the order in which it made them.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+use reactor::Instant;
+
+use crate::tally::RecorderLink;
+
+/// How often counters are replicated, and polled by those who wait for them.
+pub(crate) const COUNTER_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The time between the last worker's arrival at a meeting and the common start. It covers the replication.
+const START_MARGIN: Duration = Duration::from_millis(200);
+
+/// One worker's counters.
+pub(crate) type Counters = BTreeMap<String, u64>;
+
+/// This process's place among the workers, and the counters of one part. Clones share the counters.
+#[derive(Clone, Debug)]
+pub(crate) struct Team {
+    /// This worker's number, counted from 0.
+    pub(crate) index: usize,
+    /// The number of workers; 1 without `--worker`.
+    pub(crate) size: usize,
+    part: usize,
+    counters: Arc<Mutex<Vec<Counters>>>,
+}
+
+impl Team {
+    pub(crate) fn new(index: usize, size: usize) -> Self {
+        Self { index, size, part: 0, counters: Arc::new(Mutex::new(vec![Counters::new(); size])) }
+    }
+
+    /// Returns the same team with the counters of another part.
+    pub(crate) fn of_part(&self, part: usize) -> Self {
+        Self { part, ..self.clone() }
+    }
+
+    /// Returns `(thread index, thread count)` of this worker's threads, if `threads` are dealt to the workers.
+    pub(crate) fn threads(&self, threads: usize) -> impl Iterator<Item = (usize, usize)> + use<> {
+        (self.index..threads).step_by(self.size).map(move |thread| (thread, threads))
+    }
+
+    /// Adds to a counter. This takes a lock, so do not call it per record.
+    pub(crate) fn add(&self, name: &str, amount: u64) {
+        *self.lock()[self.index].entry(self.key(name)).or_default() += amount;
+    }
+
+    /// Returns the sum of a counter over all workers.
+    pub(crate) fn total(&self, name: &str) -> u64 {
+        self.values(name).iter().sum()
+    }
+
+    /// Blocks until a counter's total reaches `goal` or the run is stopping.
+    pub(crate) fn wait_for(&self, name: &str, goal: usize, link: &RecorderLink) {
+        while self.total(name) < goal as u64 && !link.stop.is_set() {
+            thread::sleep(COUNTER_POLL_INTERVAL);
+        }
+    }
+
+    /// Blocks until every worker has called this with the same name, and returns on all of them at one moment.
+    pub(crate) fn meet(&self, name: &str, link: &RecorderLink) {
+        if self.size > 1 {
+            let time = format!("{name} at");
+            self.add(&time, reactor::now().since(link.started).as_nanos() as u64);
+            self.add(name, 1);
+            self.wait_for(name, self.size, link);
+            thread::sleep((self.latest(&time, link) + START_MARGIN).since(reactor::now()));
+        }
+    }
+
+    /// Runs `step` on the first worker, and then on the others. A step that creates missing topics thus creates
+    /// them once.
+    pub(crate) fn first_then_others<T, E>(
+        &self,
+        name: &str,
+        link: &RecorderLink,
+        step: impl FnOnce() -> Result<T, E>,
+    ) -> Result<T, E> {
+        if self.index > 0 {
+            self.wait_for(name, 1, link);
+        }
+        step().inspect(|_| self.add(name, 1))
+    }
+
+    /// Returns the counters of all parts that this worker has added to.
+    pub(crate) fn own_counters(&self) -> Counters {
+        self.lock()[self.index].clone()
+    }
+
+    /// Replaces the copy of another worker's counters.
+    pub(crate) fn replicate(&self, worker: usize, counters: Counters) {
+        if let Some(copy) = self.lock().get_mut(worker) {
+            *copy = counters;
+        }
+    }
+
+    /// Returns the latest of the workers' times in a counter of nanoseconds since the start of the run.
+    fn latest(&self, name: &str, link: &RecorderLink) -> Instant {
+        link.started + Duration::from_nanos(self.values(name).into_iter().max().unwrap_or(0))
+    }
+
+    fn values(&self, name: &str) -> Vec<u64> {
+        let key = self.key(name);
+        self.lock().iter().filter_map(|counters| counters.get(&key).copied()).collect()
+    }
+
+    fn key(&self, name: &str) -> String {
+        format!("{} {name}", self.part)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<Counters>> {
+        self.counters.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
