@@ -2,7 +2,7 @@
 //!
 //! This works like the Java producer's `RecordAccumulator`. Records are appended to a partition's newest
 //! batch until it is full. A partition is *ready* when its oldest batch is full or its linger time has
-//! elapsed. The sender takes the oldest batch of each ready partition at whatever size it has reached, so a
+//! elapsed. The sender then takes the oldest batch of every partition at whatever size it has reached, so a
 //! slow broker leads to larger batches rather than a long queue of small ones.
 //!
 //! Sequence numbers are assigned when a batch is taken, so they follow the send order. The module does no I/O
@@ -315,7 +315,14 @@ impl Accumulator {
     /// Removes and returns the oldest batch of the partition that has been ready the longest. If `identity`
     /// is given, the batch gets the partition's next sequence numbers.
     pub(crate) fn take(&mut self, identity: Option<ProducerIdentity>) -> Result<Option<Batch>, BatchError> {
-        let Some(slot) = self.ready.pop_front() else { return Ok(None) };
+        let Some(&slot) = self.ready.front() else { return Ok(None) };
+        // The batches that still linger go along in the same request.
+        while let Some((_, other)) = self.lingering.pop_front() {
+            if !self.slots[other].batches.is_empty() {
+                self.make_ready(other);
+            }
+        }
+        self.ready.pop_front();
         let queue = &mut self.slots[slot];
         queue.is_ready = false;
         let Some(open) = queue.batches.pop_front() else { return Ok(None) };
@@ -426,6 +433,16 @@ mod tests {
         }
         assert!(accumulator.has_ready(), "a full batch should be ready");
         assert!(header(&accumulator.take(None).unwrap().unwrap()).size <= 400);
+    }
+
+    #[test]
+    fn lingering_batch_is_sent_along_with_a_ready_one() {
+        let mut accumulator = accumulator(400, 10);
+        push(&mut accumulator, 0, at(1));
+        push(&mut accumulator, 1, at(9));
+        assert!(accumulator.take(None).unwrap().is_none() && accumulator.expire(at(11)));
+        let slots = std::iter::from_fn(|| accumulator.take(None).unwrap().map(|batch| batch.slot));
+        assert_eq!(slots.collect::<Vec<_>>(), [0, 1]);
     }
 
     #[test]

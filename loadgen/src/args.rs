@@ -5,25 +5,29 @@ mod checks;
 mod cluster;
 mod group;
 mod invocation;
+mod limit;
 mod output;
 mod parse;
 mod queue;
 mod read;
 mod security;
 mod transaction;
+mod workers;
 mod write;
 
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
-pub(crate) use cluster::{ClusterArgs, TargetArgs};
+pub(crate) use cluster::{ClusterArgs, DEFAULT_TOPIC, TargetArgs};
 pub(crate) use group::GroupArgs;
-pub(crate) use invocation::{Invocation, commands_and_options};
+pub(crate) use invocation::{Invocation, commands_and_options, file_options};
+pub(crate) use limit::LimitArgs;
 pub(crate) use output::OutputArgs;
 pub(crate) use queue::QueueArgs;
 pub(crate) use read::ReadArgs;
 pub(crate) use transaction::TransactionArgs;
+pub(crate) use workers::WorkerArgs;
 pub(crate) use write::WriteArgs;
 
 use crate::client::{ClientError, ConnectConfig};
@@ -65,6 +69,11 @@ pub(crate) enum Command {
     Groups(GroupsArgs),
     /// Run several commands concurrently or in sequence, as described in a scenario file.
     Scenario(ScenarioArgs),
+    /// Search for the highest rate at which a scenario keeps a p99 latency.
+    ///
+    /// Each step runs the scenario with scaled rates on new topics, and deletes them. Its warm-up is that of
+    /// --warmup or the scenario, or else 10 s. To shorten the steps, use --set seconds=N.
+    Limit(LimitArgs),
 }
 
 #[derive(Debug, Clone, Args)]
@@ -273,6 +282,12 @@ pub(crate) struct ScenarioArgs {
     /// Override a setting in one part, or in all parts that support it.
     #[arg(long, value_name = "[PART.]KEY=VALUE", value_parser = parse::name_and_value)]
     pub(crate) set: Vec<(String, String)>,
+    /// Multiply every rate by this factor.
+    #[arg(long, value_name = "FACTOR", value_parser = |text: &str| crate::distributions::parse_number(text, 1e-12, 1e12))]
+    pub(crate) scale: Option<f64>,
+    /// Append this text to the name of each part's topic.
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    pub(crate) topic_suffix: Option<String>,
     /// Validate the file without running it.
     #[arg(long)]
     pub(crate) check: bool,
@@ -292,6 +307,7 @@ impl Command {
             Self::Topics(_) => "topics",
             Self::Groups(_) => "groups",
             Self::Scenario(_) => "scenario",
+            Self::Limit(_) => "limit",
         }
     }
 
@@ -317,6 +333,7 @@ impl Command {
             Self::Topics(args) => &args.cluster,
             Self::Groups(args) => &args.target.cluster,
             Self::Scenario(args) => &args.cluster,
+            Self::Limit(args) => &args.scenario.cluster,
         }
     }
 }

@@ -13,7 +13,9 @@ mod isolation;
 mod security;
 mod transport;
 
-pub(crate) use cluster::{Cluster, ClusterInfo, EARLIEST, LATEST, PartitionLeader, Topic, TopicSpec};
+pub(crate) use cluster::{
+    Cluster, ClusterInfo, EARLIEST, LATEST, PartitionLeader, Topic, TopicSpec, delete_topics_request,
+};
 pub(crate) use connection::{Connection, PendingResponse};
 pub(crate) use error::ClientError;
 pub(crate) use isolation::IsolationLevel;

@@ -19,10 +19,14 @@ use crate::topic_set::TopicSet;
 
 /// Runs a command and returns its report.
 pub(crate) fn run(command: &Command, context: &Context) -> Result<Report, ClientError> {
-    let topics = || match &context.topics {
-        Some(topics) => Ok(topics.clone()),
-        None => TopicSet::prepare(command, &context.link.stop)?
-            .ok_or_else(|| ClientError::Usage(format!("{} has no topics", command.name()))),
+    let topics = || -> Result<TopicSet, ClientError> {
+        let Context { team, link, .. } = context;
+        if let Some(topics) = &context.topics {
+            return Ok(topics.clone());
+        }
+        let topics = team.first_then_others("topics", link, || TopicSet::prepare(command, &link.stop))?;
+        team.meet("start", link);
+        topics.ok_or_else(|| ClientError::Usage(format!("{} has no topics", command.name())))
     };
     match command {
         Command::Produce(args) => produce::run(args, &topics()?, context),
@@ -34,7 +38,9 @@ pub(crate) fn run(command: &Command, context: &Context) -> Result<Report, Client
         Command::Connections(args) => connections::run(args, context),
         Command::Topics(args) => topics::run(args, context),
         Command::Groups(args) => groups::run(args, context),
-        Command::Scenario(_) => Err(ClientError::Usage("scenarios cannot be nested".to_owned())),
+        Command::Scenario(_) | Command::Limit(_) => {
+            Err(ClientError::Usage("scenarios cannot be nested".to_owned()))
+        }
     }
 }
 

@@ -5,17 +5,20 @@
 //! depends on other threads and workers goes through the counters of the [`Team`].
 
 mod backlog;
+mod early_members;
 mod group;
 mod reader;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use reactor::sync::Notify;
 use reactor::{Instant, Priority};
 
 use self::backlog::Backlog;
+pub(crate) use self::early_members::{EarlyMembers, Memberships};
 use self::reader::Consumer;
 use crate::args::ConsumeArgs;
 use crate::client::{ClientError, Cluster, ConnectConfig};
@@ -42,6 +45,7 @@ pub(crate) struct Plan {
     pub(crate) args: ConsumeArgs,
     pub(crate) connect_config: ConnectConfig,
     pub(crate) topics: TopicSet,
+    pub(crate) memberships: Arc<Memberships>,
     pub(crate) team: Team,
     pub(crate) clock: WallClock,
 }
@@ -107,10 +111,11 @@ pub(crate) async fn run_thread(
     for client in clients {
         let topic_number = client.thread / (all_consumers / shared.plan.topics.0.len());
         let consumer = Consumer::new(shared.clone(), topic_number);
-        if shared.plan.args.group.name.is_some() {
-            let member = group::run(consumer, group::name(&shared.plan.args, topic_number, client.thread));
+        if let Some(early) = shared.plan.memberships.get(&client.thread) {
+            let member = group::member(&shared.plan.args, &client, &shared.cluster, &shared.tally);
+            let member = group::run(consumer, member, early.clone());
             members.push(reactor::spawn(Priority::Latency, "group-consumer", member));
-        } else {
+        } else if shared.plan.args.group.name.is_none() {
             let starts = &consumer.prepared().starts;
             let positions =
                 client.partitions.iter().map(|leader| (leader.partition, starts[&leader.partition]));

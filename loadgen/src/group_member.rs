@@ -128,6 +128,7 @@ pub(crate) struct Member {
 }
 
 /// The generation that a member has joined.
+#[derive(Clone, Debug)]
 pub(crate) struct Membership {
     pub(crate) generation: i32,
     pub(crate) member_id: Str,
@@ -142,6 +143,15 @@ impl Member {
         tally: Rc<Tally>,
     ) -> Self {
         Self { cluster, settings, group, tally, id: RefCell::new(Str::from_static("")) }
+    }
+
+    pub(crate) fn group_name(&self) -> &str {
+        &self.group.name
+    }
+
+    /// Continues a membership that another [`Member`] has obtained.
+    pub(crate) fn take_over(&self, membership: &Membership) {
+        self.id.replace(membership.member_id.clone());
     }
 
     /// Joins the group and heartbeats until the leave signal is set or the run ends, then leaves.

@@ -2,6 +2,11 @@
 
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use hdrhistogram::serialization::{Deserializer as Decoder, Serializer as _, V2Serializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
+
 /// A latency histogram. Each thread records into its own, and they are merged afterwards.
 #[derive(Clone, Debug)]
 pub(crate) struct Histogram {
@@ -82,6 +87,25 @@ impl Histogram {
     /// Returns the underlying histogram, whose values are microseconds.
     pub(crate) fn as_micros(&self) -> &hdrhistogram::Histogram<u64> {
         &self.micros
+    }
+}
+
+/// Uses the lossless standard encoding, in base64.
+impl Serialize for Histogram {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut encoded = Vec::new();
+        V2Serializer::new().serialize(&self.micros, &mut encoded).map_err(ser::Error::custom)?;
+        serializer.serialize_str(&STANDARD.encode(encoded))
+    }
+}
+
+impl<'de> Deserialize<'de> for Histogram {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let encoded = STANDARD.decode(String::deserialize(deserializer)?).map_err(de::Error::custom)?;
+        let decoded = Decoder::new().deserialize(&mut encoded.as_slice()).map_err(de::Error::custom)?;
+        let mut histogram = Self::new();
+        histogram.micros.add(decoded).map_err(de::Error::custom)?;
+        Ok(histogram)
     }
 }
 

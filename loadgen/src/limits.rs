@@ -122,3 +122,6 @@ pub(crate) const CONCURRENT_CONNECTS_MAX: usize = 64;
 
 /// Maximum topics per `CreateTopics` or `DeleteTopics` request.
 pub(crate) const TOPICS_PER_REQUEST_MAX: usize = 10_000;
+
+/// Maximum number of steps in a search for the limit. Doubling in each stays within `--scale`.
+pub(crate) const LIMIT_STEPS_MAX: usize = 40;

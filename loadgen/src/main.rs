@@ -12,6 +12,8 @@
 //! 5. Each thread counts into a [`tally`], and the [`recorder`] merges the tallies interval by interval.
 //! 6. The results become a [`report`], its [`summary`] and a [`run_file`].
 //!
+//! With `--worker`, steps 2 to 5 run on other hosts, and [`workers`] merges their results.
+//!
 //! In an open loop, latency is measured from each record's intended send time, which avoids coordinated
 //! omission. In a closed loop it is measured from the actual send, and the report says so. The CPU time of
 //! both the broker and the client is read from `/proc`.
@@ -32,7 +34,9 @@ mod hdr_log;
 mod histogram;
 mod host;
 mod interrupt;
+mod limit;
 mod limits;
+mod load;
 mod metrics;
 mod part;
 mod payload;
@@ -47,10 +51,12 @@ mod records;
 mod report;
 mod run;
 mod run_file;
+mod samples;
 mod scenario;
 mod send_stats;
 mod sender;
 mod settling;
+mod strain;
 mod summary;
 mod tally;
 mod team;
@@ -60,6 +66,7 @@ mod transaction;
 mod usage_series;
 mod usage_source;
 mod verify;
+mod workers;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -78,22 +85,28 @@ const EXIT_ERROR: u8 = 2;
 
 fn main() -> ExitCode {
     let argv: Vec<String> = std::env::args_os().map(|arg| arg.to_string_lossy().into_owned()).collect();
+    if argv.get(1..).is_some_and(|words| words == ["worker"]) {
+        return workers::serve().unwrap_or_else(|error| print_error(&error));
+    }
     let invocation = Invocation::parse(&argv).unwrap_or_else(|error| error.exit());
     let (prints_json, verbose) = (invocation.output.prints_json(), invocation.output.verbose);
     match execute(invocation, argv) {
         Ok(outcome) if prints_json => print_outcome(&Outcome { reports: Vec::new(), ..outcome }, verbose),
         Ok(outcome) => print_outcome(&outcome, verbose),
-        Err(error) => {
-            eprintln!("loadgen: {error}");
-            ExitCode::from(EXIT_ERROR)
-        }
+        Err(error) => print_error(&error),
     }
 }
 
+fn print_error(error: &ClientError) -> ExitCode {
+    eprintln!("loadgen: {error}");
+    ExitCode::from(EXIT_ERROR)
+}
+
 fn execute(invocation: Invocation, command_line: Vec<String>) -> Result<Outcome, ClientError> {
-    let Invocation { output, command, settings } = invocation;
+    let Invocation { output, command, settings, argv } = invocation;
     let name = command.name().to_owned();
     let (parts, scenario) = match command {
+        Command::Limit(args) => return limit::run(&args, &output, &command_line),
         Command::Scenario(args) => {
             let Scenario { parts, record } = Scenario::read(&args, output.warmup)?;
             if args.check {
@@ -101,6 +114,9 @@ fn execute(invocation: Invocation, command_line: Vec<String>) -> Result<Outcome,
                     run_file::print_json(&serde_json::json!({"file": record.file, "parts": parts.len()}))?;
                 } else {
                     println!("{}: {} parts", record.file, parts.len());
+                    for part in parts.iter().filter(|_| output.verbose) {
+                        println!("{}: {}", part.name, part.argv.join(" "));
+                    }
                 }
                 return Ok(Outcome::empty());
             }
@@ -111,6 +127,7 @@ fn execute(invocation: Invocation, command_line: Vec<String>) -> Result<Outcome,
                 name: name.clone(),
                 command,
                 settings,
+                argv,
                 after: Vec::new(),
                 delay: Duration::ZERO,
                 until: Vec::new(),
@@ -130,6 +147,13 @@ fn print_outcome(outcome: &Outcome, verbose: bool) -> ExitCode {
             println!("{}[{name}]", if index > 0 { "\n" } else { "" });
         }
         print!("{}", if verbose { report.to_string() } else { summary::summarize(report) });
+    }
+    if !outcome.reports.is_empty() && !outcome.workers.is_empty() {
+        let parts: Vec<&str> = outcome.reports.iter().map(|(name, _)| name.as_str()).collect();
+        print!("\n[workers]\n{}", summary::summarize_workers(&outcome.workers, &parts));
+    }
+    for warning in &outcome.warnings {
+        eprintln!("loadgen: {warning}");
     }
     if outcome.interrupted {
         eprintln!("loadgen: interrupted; results are partial");

@@ -20,6 +20,8 @@ pub(crate) struct Part {
     pub(crate) name: String,
     pub(crate) command: Command,
     pub(crate) settings: Rows,
+    /// The command line from which a worker gets `command`.
+    pub(crate) argv: Vec<String>,
     /// Indexes of the parts that must finish before this one starts.
     pub(crate) after: Vec<usize>,
     /// Additional delay before the start. It begins no earlier than the end of the warm-up.

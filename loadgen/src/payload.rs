@@ -11,9 +11,11 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use reactor::Instant;
+use serde_derive::{Deserialize, Serialize};
 
 use crate::limits::PAYLOAD_POOL_BYTES;
 use crate::random::Rng;
+use crate::workers::protocol::instant;
 
 /// Size of the latency stamp at the start of a value.
 pub(crate) const STAMP_BYTES: usize = 16;
@@ -38,8 +40,9 @@ pub(crate) enum Repetition {
 }
 
 /// Converts between this host's monotonic clock and the wall clock, which other hosts share.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct WallClock {
+    #[serde(with = "instant")]
     pub(crate) at: Instant,
     /// The nanoseconds since the Unix epoch at `at`.
     pub(crate) unix_ns: u64,

@@ -328,7 +328,12 @@ impl Producer {
             number < stop.records && end.is_none_or(|end| now < end)
         };
         while produce_due(&mut arrivals) && self.wait_for_next(&arrivals, end).await {}
-        self.tally.end_schedule(schedule);
+        let ended = reactor::now();
+        if self.tally.is_stopping() {
+            // The records that became due since the last turn would look like an overload.
+            produce_due(&mut arrivals);
+        }
+        self.tally.end_schedule(schedule, ended);
     }
 
     /// Waits for backlog capacity, then until the next arrival, deadline or `end`. Returns `false` if

@@ -20,6 +20,7 @@ use crate::limits::WINDOWS_QUEUED_MAX;
 use crate::metrics::Scrape;
 use crate::progress::{PartProgress, Progress};
 use crate::report::{Rows, Value};
+use crate::strain::StrainSeries;
 use crate::tally::{Goal, Message, Window};
 use crate::usage_series::{BrokerSeries, UsageRecord, UsageSeries};
 use crate::usage_source::UsageSource;
@@ -39,6 +40,7 @@ pub(crate) struct RecorderSettings {
 pub(crate) struct Recording {
     pub(crate) parts: Vec<PartRecord>,
     pub(crate) client: Option<UsageRecord>,
+    pub(crate) strain: StrainSeries,
     /// The sum of the measured brokers.
     pub(crate) broker: Option<UsageRecord>,
     pub(crate) brokers: Vec<Option<UsageRecord>>,
@@ -139,6 +141,7 @@ struct RecorderState {
     interval: Duration,
     parts: Vec<PartState>,
     client: UsageSeries,
+    strain: StrainSeries,
     broker: Option<BrokerSeries>,
     hdr: Option<HdrLog>,
     progress: Option<Progress>,
@@ -164,6 +167,7 @@ impl RecorderState {
             interval,
             parts: parts.into_iter().map(part).collect(),
             client: UsageSeries::client(started),
+            strain: StrainSeries::default(),
             broker: usage_source.map(|usage_source| BrokerSeries::new(usage_source, started)),
             hdr,
             progress,
@@ -219,6 +223,7 @@ impl RecorderState {
             Message::Stats { part, from, to, window } => {
                 // Windows end slightly after their interval, so assign each one by its midpoint.
                 let number = self.intervals_before(from + to.since(from) / 2);
+                self.strain.add(number, to.since(from).as_secs_f64(), window.strain);
                 let part = &mut self.parts[part];
                 part.records += window.records;
                 part.errors += window.errors;
@@ -324,6 +329,7 @@ impl RecorderState {
         Ok(Recording {
             parts: self.parts.into_iter().map(record).collect(),
             client: self.client.finish(),
+            strain: self.strain,
             broker,
             brokers,
             warm_scrapes: None,

@@ -3,12 +3,15 @@
 use std::fmt;
 
 use serde::ser::{Serialize, SerializeMap, Serializer};
+use serde_derive::{Deserialize, Serialize};
 
 use crate::histogram::{Histogram, PERCENTILES};
 use crate::process::Usage;
+use crate::workers::protocol::{Name, name};
 
 /// The value of a result or a setting.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(untagged)]
 pub(crate) enum Value {
     None,
     Flag(bool),
@@ -89,7 +92,7 @@ impl Serialize for Value {
 }
 
 /// An ordered list of names and values. Names end with their unit.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 pub(crate) struct Rows(pub(crate) Vec<(String, Value)>);
 
 impl Serialize for Rows {
@@ -103,20 +106,29 @@ impl Serialize for Rows {
 }
 
 /// A latency histogram over a whole part. `from` and `to` describe the measured span.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Latency {
-    pub(crate) name: &'static str,
-    pub(crate) from: &'static str,
-    pub(crate) to: &'static str,
+    #[serde(deserialize_with = "name")]
+    pub(crate) name: Name,
+    #[serde(deserialize_with = "name")]
+    pub(crate) from: Name,
+    #[serde(deserialize_with = "name")]
+    pub(crate) to: Name,
     pub(crate) histogram: Histogram,
 }
 
 /// The results of one part.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Report {
+    #[serde(serialize_with = "as_pairs")]
     rows: Rows,
     latencies: Vec<Latency>,
     faults: Vec<String>,
+}
+
+/// Serializes rows in the form from which they are deserialized.
+fn as_pairs<S: Serializer>(rows: &Rows, serializer: S) -> Result<S::Ok, S::Error> {
+    rows.0.serialize(serializer)
 }
 
 impl Report {
@@ -168,6 +180,16 @@ impl Report {
         self.put(format!("{prefix}_resident_mb_max"), after.resident_bytes_max as f64 / 1e6);
         if let (Some(before), Some(after)) = (before.written_bytes, after.written_bytes) {
             self.put(format!("{prefix}_written_mb"), after.saturating_sub(before) as f64 / 1e6);
+        }
+    }
+
+    /// Returns the work that the results describe.
+    pub(crate) fn work(&self) -> WorkTotals {
+        let count = |name| self.number(name).map(|count| count as u64);
+        WorkTotals {
+            records: count("records").unwrap_or(0),
+            bytes: count("value_bytes").or(count("batch_bytes")).unwrap_or(0),
+            requests: count("requests").unwrap_or(0),
         }
     }
 

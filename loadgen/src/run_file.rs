@@ -17,6 +17,7 @@ use crate::report::{Latency, Report, Rows};
 use crate::settling::Settling;
 use crate::usage_series::UsageRecord;
 use crate::usage_source::MeasuredBroker;
+use crate::workers::WorkerRecord;
 
 /// The format version. It is incremented when a field is removed or changes meaning.
 pub(crate) const FORMAT: u32 = 1;
@@ -39,8 +40,10 @@ pub(crate) struct RunFile {
     pub(crate) interrupted: bool,
     pub(crate) failed: bool,
     pub(crate) faults: Vec<String>,
+    pub(crate) warnings: Vec<String>,
     pub(crate) notes: BTreeMap<String, String>,
     pub(crate) host: Host,
+    pub(crate) workers: Vec<WorkerRecord>,
     pub(crate) broker: BrokerRecord,
     pub(crate) brokers: Vec<BrokerEntry>,
     pub(crate) scenario: Option<ScenarioRecord>,
@@ -55,8 +58,8 @@ pub(crate) struct RunFile {
 #[derive(Serialize)]
 pub(crate) struct Tool {
     name: &'static str,
-    version: &'static str,
-    build: &'static str,
+    pub(crate) version: &'static str,
+    pub(crate) build: &'static str,
 }
 
 impl Tool {
@@ -221,18 +224,16 @@ fn as_samples<S: Serializer>(scrape: &Option<Scrape>, serializer: S) -> Result<S
     }
 }
 
-impl RunFile {
-    /// Replaces the file atomically by writing a temporary file and renaming it.
-    pub(crate) fn write(&self, path: &Path) -> Result<(), ClientError> {
-        let write_error =
-            |cause| ClientError::Local { context: format!("cannot write {}", path.display()), cause };
-        let mut json = serde_json::to_vec_pretty(self).map_err(|error| write_error(error.into()))?;
-        json.push(b'\n');
-        let mut temp_path = path.as_os_str().to_owned();
-        temp_path.push(".part");
-        std::fs::write(&temp_path, json).map_err(write_error)?;
-        std::fs::rename(&temp_path, path).map_err(write_error)
-    }
+/// Replaces a file atomically by writing a temporary file and renaming it.
+pub(crate) fn write_json(path: &Path, value: &impl Serialize) -> Result<(), ClientError> {
+    let write_error =
+        |cause| ClientError::Local { context: format!("cannot write {}", path.display()), cause };
+    let mut json = serde_json::to_vec_pretty(value).map_err(|error| write_error(error.into()))?;
+    json.push(b'\n');
+    let mut temp_path = path.as_os_str().to_owned();
+    temp_path.push(".part");
+    std::fs::write(&temp_path, json).map_err(write_error)?;
+    std::fs::rename(&temp_path, path).map_err(write_error)
 }
 
 /// Writes `value` to standard output as JSON.

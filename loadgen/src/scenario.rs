@@ -6,6 +6,7 @@
 //! a workload of the [`openmessaging`] benchmark, which is translated into such parts.
 
 mod openmessaging;
+mod scaling;
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -317,9 +318,9 @@ impl ScenarioParser<'_> {
             };
             for copy in 1..=spec.count {
                 let name = if spec.count > 1 { format!("{}-{copy}", spec.name) } else { spec.name.clone() };
-                let Invocation { command, settings, .. } = self.invocation(spec, copy)?;
+                let Invocation { command, settings, argv, .. } = self.invocation(spec, copy)?;
                 let (after, until) = (copies_of(&spec.after)?, copies_of(&spec.until)?);
-                let part = Part { name, command, settings, after, delay: spec.delay, until };
+                let part = Part { name, command, settings, argv, after, delay: spec.delay, until };
                 part.check(warmup_s)
                     .map_err(|error| self.error_in(spec, &spec.settings, &error.to_string()))?;
                 parts.push(part);
@@ -343,6 +344,10 @@ impl ScenarioParser<'_> {
                 settings.push(Setting { key: key.to_owned(), values: vec![value.clone()], span: None });
             }
         }
+        let has_topic =
+            self.options(&spec.command).unwrap_or_default().iter().any(|(name, _)| name == "topic");
+        scaling::apply(self.args, has_topic, &mut settings)
+            .map_err(|reason| self.error_in(spec, &settings, &reason))?;
         let mut argv = vec!["loadgen".to_owned(), spec.command.clone()];
         for setting in &settings {
             let option = setting.key.replace('_', "-");
@@ -424,7 +429,7 @@ impl ScenarioParser<'_> {
 
 /// Returns whether `command` can be used in a scenario.
 fn is_part(command: &str) -> bool {
-    command != "scenario"
+    command != "scenario" && command != "limit"
 }
 
 /// Returns whether `key` is the scenario spelling of the command-line option `option`.
@@ -573,6 +578,8 @@ check_crcs = false
         found.sort_unstable();
         let expected = [
             "backlog-drain",
+            "calibration",
+            "calibration-check",
             "fan-out",
             "large-records",
             "many-topics",

@@ -4,9 +4,7 @@ use std::fmt::Write as _;
 
 use crate::histogram::PERCENTILES;
 use crate::report::{Report, Value};
-
-/// The CPU use per thread, in cores, from which loadgen itself may have limited a run.
-const CLIENT_BUSY_CORES: f64 = 0.9;
+use crate::workers::WorkerRecord;
 
 /// The lines about the load, as a label and its phrases. `{name}` stands for a result, and a phrase is left out
 /// if the report lacks that result.
@@ -67,7 +65,12 @@ pub(crate) fn summarize(report: &Report) -> String {
         let percentiles = PERCENTILES
             .map(|(name, percent)| format!("{name} {}", number(latency.histogram.percentile_ms(percent))));
         if latency.histogram.count() > 0 {
-            let text = format!("{} ms ({} to {})", percentiles.join(", "), latency.from, latency.to);
+            let clocks = match report.value(&format!("{}_clock_error_ms", latency.name)) {
+                Some(Value::Number(error)) => format!("; clock error up to {error:.3} ms"),
+                Some(_) => "; clock error unknown".to_owned(),
+                None => String::new(),
+            };
+            let text = format!("{} ms ({} to {}{clocks})", percentiles.join(", "), latency.from, latency.to);
             lines.push((label(latency.name), text));
         }
         covered_prefixes.push(format!("{}_", latency.name));
@@ -91,6 +94,25 @@ pub(crate) fn summarize(report: &Report) -> String {
     summary
 }
 
+/// Summarizes each worker in a line. `parts` are the names of the parts.
+pub(crate) fn summarize_workers(workers: &[WorkerRecord], parts: &[&str]) -> String {
+    let width = workers.iter().map(|worker| worker.name.len()).max().unwrap_or(0);
+    let mut summary = String::new();
+    for worker in workers {
+        let records = parts.iter().zip(&worker.records);
+        let mut phrases: Vec<String> =
+            records.map(|(part, records)| format!("{part}: {} records", group_thousands(*records))).collect();
+        phrases.extend(
+            worker.usage.as_ref().map(|usage| format!("{} CPU s", number(usage.total().cpu_seconds))),
+        );
+        phrases.extend(worker.clock_error_ms.map(|error| format!("clock ±{error:.3} ms")));
+        phrases.extend(worker.lost.as_ref().map(|_| "LOST".to_owned()));
+        phrases.extend(worker.warning.as_ref().map(|_| "BOTTLENECK".to_owned()));
+        let _ = writeln!(summary, "{:<width$}  {}", worker.name, phrases.join(", "));
+    }
+    summary
+}
+
 /// Returns the reasons to distrust the results.
 fn warnings(report: &Report) -> Vec<String> {
     let mut warnings = Vec::new();
@@ -110,10 +132,6 @@ fn warnings(report: &Report) -> Vec<String> {
     }
     if result("records_unstamped") > 0.0 {
         warnings.push("Records without a send time have no latency; use produce --end-to-end.".to_owned());
-    }
-    let thread_seconds = result("seconds") * result("threads").max(1.0);
-    if result("seconds") >= 1.0 && result("client_cpu_s") >= CLIENT_BUSY_CORES * thread_seconds {
-        warnings.push("loadgen's threads were fully busy, so the broker may be faster than this.".to_owned());
     }
     warnings
 }
@@ -162,7 +180,8 @@ fn format_value(value: &Value) -> String {
     }
 }
 
-fn number(value: f64) -> String {
+/// Formats a number with about three significant digits.
+pub(crate) fn number(value: f64) -> String {
     match value {
         100.0.. => group_thousands(value.round() as u64),
         10.0.. => format!("{value:.1}"),
@@ -197,11 +216,9 @@ mod tests {
     }
 
     #[test]
-    fn overload_and_a_busy_client_cause_warnings() {
-        assert!(
-            warnings(&report(&[("records_due", 1_002_000), ("client_cpu_s", 10), ("threads", 2)])).is_empty()
-        );
-        let text = summarize(&report(&[("records_due", 1_005_000), ("client_cpu_s", 10)]));
-        assert!(text.contains("3,000 scheduled records") && text.contains("fully busy"), "{text}");
+    fn overload_causes_a_warning() {
+        assert!(warnings(&report(&[("records_due", 1_002_000)])).is_empty());
+        let text = summarize(&report(&[("records_due", 1_005_000)]));
+        assert!(text.contains("3,000 scheduled records"), "{text}");
     }
 }

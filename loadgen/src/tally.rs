@@ -17,10 +17,14 @@ use std::time::Duration;
 
 use reactor::sync::Notify;
 use reactor::{Instant, Priority};
+use serde_derive::{Deserialize, Serialize};
 
 use crate::arrivals::Arrivals;
 use crate::histogram::Histogram;
 use crate::limits::STOP_POLL_INTERVAL;
+use crate::samples::SampleLog;
+use crate::strain::{Strain, StrainMeter};
+use crate::workers::protocol::{Name, instant, name};
 
 /// A flag that ends the run early. It is set by a signal or by a failed part.
 #[derive(Clone, Debug, Default)]
@@ -45,14 +49,14 @@ impl StopFlag {
 }
 
 /// The record count and duration at which a part ends, if any.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Goal {
     pub(crate) records: Option<u64>,
     pub(crate) seconds: Option<f64>,
 }
 
 /// The statistics of one time window.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Window {
     /// Records whose intended send time fell into the window.
     pub(crate) due: u64,
@@ -63,26 +67,32 @@ pub(crate) struct Window {
     /// The lag in records at the end of the window.
     pub(crate) lag: u64,
     pub(crate) latencies: Latencies,
+    /// The strain on the thread. It is not merged.
+    pub(crate) strain: Strain,
 }
 
 /// Latency histograms by name.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Latencies(Vec<(&'static str, Histogram)>);
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Latencies(Vec<Named>);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Named(#[serde(deserialize_with = "name")] Name, Histogram);
 
 impl Latencies {
+    #[cfg(test)]
     pub(crate) fn record(&mut self, name: &'static str, latency: Duration, count: u64) {
         self.histogram_mut(name).record(latency, count);
     }
 
     pub(crate) fn add(&mut self, other: &Self) {
-        for (name, histogram) in &other.0 {
+        for (name, histogram) in other.iter() {
             self.histogram_mut(name).add(histogram);
         }
     }
 
     fn histogram_mut(&mut self, name: &'static str) -> &mut Histogram {
-        let index = self.0.iter().position(|(existing, _)| *existing == name).unwrap_or_else(|| {
-            self.0.push((name, Histogram::new()));
+        let index = self.0.iter().position(|Named(existing, _)| *existing == name).unwrap_or_else(|| {
+            self.0.push(Named(name, Histogram::new()));
             self.0.len() - 1
         });
         &mut self.0[index].1
@@ -90,19 +100,18 @@ impl Latencies {
 
     /// Returns a copy of the named histogram, or an empty one if nothing was recorded.
     pub(crate) fn get(&self, name: &str) -> Histogram {
-        self.0
-            .iter()
+        self.iter()
             .find(|(existing, _)| *existing == name)
             .map_or_else(Histogram::new, |(_, found)| found.clone())
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&'static str, &Histogram)> {
-        self.0.iter().map(|(name, histogram)| (*name, histogram))
+        self.0.iter().map(|Named(name, histogram)| (*name, histogram))
     }
 
     /// Clears the histograms but keeps their allocations.
     fn reset(&mut self) {
-        self.0.iter_mut().for_each(|(_, histogram)| histogram.reset());
+        self.0.iter_mut().for_each(|Named(_, histogram)| histogram.reset());
     }
 }
 
@@ -125,14 +134,30 @@ impl Window {
 }
 
 /// A message to the recorder.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Message {
     /// Part `part` has started generating load.
-    Started { part: usize, at: Instant, goal: Goal },
+    Started {
+        part: usize,
+        #[serde(with = "instant")]
+        at: Instant,
+        goal: Goal,
+    },
     /// The statistics of one of the part's threads between `from` and `to`.
-    Stats { part: usize, from: Instant, to: Instant, window: Box<Window> },
+    Stats {
+        part: usize,
+        #[serde(with = "instant")]
+        from: Instant,
+        #[serde(with = "instant")]
+        to: Instant,
+        window: Box<Window>,
+    },
     /// The part has finished.
-    Ended { part: usize, at: Instant },
+    Ended {
+        part: usize,
+        #[serde(with = "instant")]
+        at: Instant,
+    },
 }
 
 /// A part's channel to the recorder, together with its stop flag.
@@ -192,6 +217,8 @@ pub(crate) struct Tally {
     schedules: RefCell<Vec<ArrivalSchedule>>,
     /// The current lag: records that are due (open loop) or queued (closed loop) but not yet complete.
     outstanding: Cell<i64>,
+    strain: RefCell<StrainMeter>,
+    samples: Option<RefCell<SampleLog>>,
     stop: Notify,
 }
 
@@ -201,6 +228,8 @@ impl Tally {
         let now = reactor::now();
         let tally = Rc::new(Self {
             counting_since: Cell::new((now >= link.counted_from).then_some(now)),
+            strain: RefCell::new(StrainMeter::start()),
+            samples: SampleLog::create(link.part).map(RefCell::new),
             link,
             window: RefCell::default(),
             opened: Cell::new(now),
@@ -245,6 +274,7 @@ impl Tally {
         let mut window = self.window.borrow_mut();
         self.total.borrow_mut().due = window.due.saturating_sub(window.records);
         window.reset();
+        self.strain.borrow_mut().take();
         self.opened.set(now);
         self.counting_since.set(Some(now));
     }
@@ -276,6 +306,7 @@ impl Tally {
         if !self.is_stopping() && deadline > now {
             // The caller checks which of the two happened.
             let _ = reactor::timeout(deadline.since(now), self.stop.notified()).await;
+            self.strain.borrow_mut().woke(deadline, reactor::now());
         }
     }
 
@@ -304,10 +335,10 @@ impl Tally {
         schedules.len() - 1
     }
 
-    /// Stops counting the arrivals of a schedule as due.
-    pub(crate) fn end_schedule(&self, number: usize) {
+    /// Stops counting the arrivals of a schedule as due, from `ended` on.
+    pub(crate) fn end_schedule(&self, number: usize, ended: Instant) {
         let schedule = &mut self.schedules.borrow_mut()[number];
-        self.count_due(schedule, reactor::now());
+        self.count_due(schedule, ended);
         schedule.remaining = 0;
     }
 
@@ -338,14 +369,20 @@ impl Tally {
     }
 
     pub(crate) fn record(&self, name: &'static str, latency: Duration, count: u64) {
-        self.window.borrow_mut().latencies.record(name, latency, count);
+        self.record_each(name, std::iter::once((latency, count)));
     }
 
     /// Records several `(latency, count)` pairs under one name.
     pub(crate) fn record_each(&self, name: &'static str, latencies: impl Iterator<Item = (Duration, u64)>) {
         let mut window = self.window.borrow_mut();
         let histogram = window.latencies.histogram_mut(name);
-        latencies.for_each(|(latency, count)| histogram.record(latency, count));
+        let samples = self.samples.as_ref().filter(|_| self.is_counting());
+        for (latency, count) in latencies {
+            histogram.record(latency, count);
+            if let Some(samples) = samples {
+                samples.borrow_mut().write(name, latency, count);
+            }
+        }
     }
 
     /// Sends the last window and returns the totals.
@@ -360,6 +397,7 @@ impl Tally {
         total.add(&window);
         // Counters are summed over time, but the lag is the final value.
         total.lag = window.lag;
+        self.samples.iter().for_each(|samples| samples.borrow_mut().flush());
         let _ = self.link.recorder.send(self.message(now, window));
         total
     }
@@ -383,7 +421,8 @@ impl Tally {
         self.window.borrow_mut().due += due;
     }
 
-    fn message(&self, now: Instant, window: Window) -> Message {
+    fn message(&self, now: Instant, mut window: Window) -> Message {
+        window.strain = self.strain.borrow_mut().take();
         let (part, from) = (self.link.part, self.opened.get());
         Message::Stats { part, from, to: now, window: Box::new(window) }
     }

@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use reactor::Instant;
 
-use crate::tally::RecorderLink;
+use crate::tally::{RecorderLink, StopFlag};
 
 /// How often counters are replicated, and polled by those who wait for them.
 pub(crate) const COUNTER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The time between the last worker's arrival at a meeting and the common start. It covers the replication.
-const START_MARGIN: Duration = Duration::from_millis(200);
+/// The time that the news of a common start gets to reach all workers.
+pub(crate) const START_MARGIN: Duration = Duration::from_millis(200);
 
 /// One worker's counters.
 pub(crate) type Counters = BTreeMap<String, u64>;
@@ -59,8 +59,8 @@ impl Team {
     }
 
     /// Blocks until a counter's total reaches `goal` or the run is stopping.
-    pub(crate) fn wait_for(&self, name: &str, goal: usize, link: &RecorderLink) {
-        while self.total(name) < goal as u64 && !link.stop.is_set() {
+    pub(crate) fn wait_for(&self, name: &str, goal: usize, stop: &StopFlag) {
+        while self.total(name) < goal as u64 && !stop.is_set() {
             thread::sleep(COUNTER_POLL_INTERVAL);
         }
     }
@@ -71,7 +71,7 @@ impl Team {
             let time = format!("{name} at");
             self.add(&time, reactor::now().since(link.started).as_nanos() as u64);
             self.add(name, 1);
-            self.wait_for(name, self.size, link);
+            self.wait_for(name, self.size, &link.stop);
             thread::sleep((self.latest(&time, link) + START_MARGIN).since(reactor::now()));
         }
     }
@@ -85,7 +85,7 @@ impl Team {
         step: impl FnOnce() -> Result<T, E>,
     ) -> Result<T, E> {
         if self.index > 0 {
-            self.wait_for(name, 1, link);
+            self.wait_for(name, 1, &link.stop);
         }
         step().inspect(|_| self.add(name, 1))
     }

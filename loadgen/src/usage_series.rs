@@ -1,10 +1,11 @@
 //! Samples the resource usage of a process once per interval.
 
 use reactor::Instant;
-use serde_derive::Serialize;
+use serde_derive::{Deserialize, Serialize};
 
 use crate::process::Usage;
 use crate::usage_source::UsageSource;
+use crate::workers::protocol::{Name, name};
 
 /// A time series of one process's resource usage.
 pub(crate) struct UsageSeries {
@@ -16,7 +17,7 @@ pub(crate) struct UsageSeries {
 }
 
 /// An element of `usage.*.intervals` in the run file.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct UsageInterval {
     start_s: f64,
     seconds: f64,
@@ -26,14 +27,40 @@ pub(crate) struct UsageInterval {
 }
 
 /// The `usage.client` or `usage.broker` object in the run file.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct UsageRecord {
-    source: &'static str,
+    #[serde(deserialize_with = "name")]
+    source: Name,
     cpu_s: f64,
     resident_bytes_max: u64,
     written_bytes: Option<u64>,
     read_bytes: Option<u64>,
     intervals: Vec<UsageInterval>,
+}
+
+impl UsageRecord {
+    pub(crate) fn total(&self) -> Usage {
+        let Self { cpu_s: cpu_seconds, resident_bytes_max, written_bytes, read_bytes, .. } = *self;
+        Usage { cpu_seconds, resident_bytes_max, resident_bytes: 0, written_bytes, read_bytes }
+    }
+
+    /// Adds the usage of a process that was sampled at the same times.
+    pub(crate) fn plus(mut self, other: Self) -> Self {
+        let sum = |one: Option<u64>, other: Option<u64>| Some(one? + other?);
+        self.cpu_s += other.cpu_s;
+        self.resident_bytes_max += other.resident_bytes_max;
+        self.written_bytes = sum(self.written_bytes, other.written_bytes);
+        self.read_bytes = sum(self.read_bytes, other.read_bytes);
+        let mut others = other.intervals.into_iter();
+        for (interval, other) in self.intervals.iter_mut().zip(&mut others) {
+            interval.seconds = interval.seconds.max(other.seconds);
+            interval.cpu_s += other.cpu_s;
+            interval.resident_bytes += other.resident_bytes;
+            interval.written_bytes = sum(interval.written_bytes, other.written_bytes);
+        }
+        self.intervals.extend(others);
+        self
+    }
 }
 
 impl UsageSeries {

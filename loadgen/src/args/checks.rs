@@ -4,6 +4,7 @@ use super::{Command, ConsumeArgs, StartPosition, WriteArgs};
 use crate::client::ClientError;
 use crate::limits::CLIENTS_MAX;
 use crate::payload::STAMP_BYTES;
+use crate::threads::Sharing;
 
 impl Command {
     /// Checks what the parser of a single option cannot.
@@ -76,6 +77,10 @@ impl Command {
 }
 
 impl ConsumeArgs {
+    pub(crate) fn sharing(&self) -> Sharing {
+        if self.group.name.is_some() { Sharing::Whole(self.group.groups * self.group.consumers) } else { Sharing::Sliced }
+    }
+
     /// Returns whether the consumers read past the end offsets that the partitions had at the start.
     pub(crate) fn is_endless(&self) -> bool {
         self.records.is_some() || self.seconds.is_some() || self.backlog_records.is_some()

@@ -55,13 +55,16 @@ impl ClusterArgs {
     }
 }
 
+/// The topic of a command without `--topic`.
+pub(crate) const DEFAULT_TOPIC: &str = "loadgen";
+
 /// Cluster and topic options.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct TargetArgs {
     #[command(flatten)]
     pub(crate) cluster: ClusterArgs,
     /// Topic name.
-    #[arg(long, default_value = "loadgen")]
+    #[arg(long, default_value = DEFAULT_TOPIC)]
     pub(crate) topic: String,
     /// Create the topic with this many partitions if it does not exist. Fail if it exists with a different
     /// count.

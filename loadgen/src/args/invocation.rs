@@ -1,5 +1,6 @@
 //! A parsed command line, together with its options as the name-value pairs that are stored in the run file.
 
+use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _};
 
 use super::{Arguments, Command, OutputArgs};
@@ -12,6 +13,8 @@ pub(crate) struct Invocation {
     pub(crate) command: Command,
     /// All options of the command, including defaults, with `-` in names replaced by `_`.
     pub(crate) settings: Rows,
+    /// The command line without the global options, and with each value as `--NAME=VALUE`.
+    pub(crate) argv: Vec<String>,
 }
 
 impl Invocation {
@@ -24,11 +27,9 @@ impl Invocation {
             Arguments::command().try_get_matches_from(as_flag).map_err(|_| error)
         })?;
         let arguments = Arguments::from_arg_matches(&matches)?;
-        let settings = match matches.subcommand() {
-            Some((name, matches)) => settings(name, matches),
-            None => Rows::default(),
-        };
-        Ok(Self { output: arguments.output, command: arguments.command, settings })
+        let of_command = |(name, matches)| (settings(name, matches), plain_argv(name, matches));
+        let (settings, argv) = matches.subcommand().map(of_command).unwrap_or_default();
+        Ok(Self { output: arguments.output, command: arguments.command, settings, argv })
     }
 }
 
@@ -43,6 +44,32 @@ pub(crate) fn commands_and_options() -> Vec<(String, Vec<(String, bool)>)> {
     };
     let arguments = Arguments::command();
     arguments.get_subcommands().map(|command| (command.get_name().to_owned(), options(command))).collect()
+}
+
+/// Returns the long names of the commands' options whose value is a file.
+pub(crate) fn file_options() -> Vec<String> {
+    let arguments = Arguments::command();
+    let options = arguments.get_subcommands().flat_map(clap::Command::get_arguments);
+    let files = options.filter(|option| option.get_value_names().is_some_and(|names| names == ["FILE"]));
+    files.filter_map(|option| option.get_long().map(str::to_owned)).collect()
+}
+
+/// Rebuilds the command line of subcommand `name` from the options that were given.
+fn plain_argv(name: &str, matches: &ArgMatches) -> Vec<String> {
+    let arguments = Arguments::command();
+    let mut argv = vec!["loadgen".to_owned(), name.to_owned()];
+    for option in arguments.find_subcommand(name).into_iter().flat_map(clap::Command::get_arguments) {
+        let id = option.get_id().as_str();
+        let is_given = matches.value_source(id) == Some(ValueSource::CommandLine);
+        let Some(long) = option.get_long().filter(|_| is_given) else { continue };
+        if option.get_action().takes_values() {
+            let values = matches.get_raw(id).into_iter().flatten();
+            argv.extend(values.map(|value| format!("--{long}={}", value.display())));
+        } else {
+            argv.push(format!("--{long}"));
+        }
+    }
+    argv
 }
 
 /// Collects the value of every option of subcommand `name`, including defaults.
@@ -85,6 +112,15 @@ mod tests {
         assert_eq!(get("server"), Some(&Value::Text("127.0.0.1:9092".to_owned())));
         assert!(get("seed").is_none() && get("json").is_none() && get("help").is_none());
         assert_eq!(invocation.output.seed, Some(5));
+    }
+
+    #[test]
+    fn argv_repeats_the_command_without_global_options() {
+        let invocation = parse("loadgen produce -s b:1 --pin 0,1 --idempotent --acks=-1 --json x --worker a");
+        assert_eq!(
+            invocation.argv.join(" "),
+            "loadgen produce --server=b:1 --pin=0 --pin=1 --acks=-1 --idempotent"
+        );
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::parse;
+use super::{WorkerArgs, parse};
 use crate::metrics::MetricsUrl;
 
 /// Largest accepted seed. Seeds must fit exactly into an `f64` so that every JSON parser preserves them.
@@ -47,6 +47,8 @@ pub(crate) struct OutputArgs {
     /// run uses a new seed.
     #[arg(long, global = true, value_parser = clap::value_parser!(u64).range(..=SEED_MAX))]
     pub(crate) seed: Option<u64>,
+    #[command(flatten)]
+    pub(crate) workers: WorkerArgs,
 }
 
 impl OutputArgs {

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use wire::kafka::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use wire::kafka::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use wire::kafka::find_coordinator::FindCoordinatorRequest;
 use wire::kafka::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
@@ -188,6 +189,20 @@ impl Cluster {
             // Another client, or a retry on another thread, may have created the topic first.
             if topic.error_code != 0 && topic.error_code != ErrorCode::TopicAlreadyExists.code() {
                 let context = format!("cannot create topic {}", spec.name);
+                return Err(ClientError::broker(context, topic.error_code, topic.error_message.as_deref()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes those of the topics that exist.
+    pub(crate) async fn delete_topics(&self, names: &[String]) -> Result<(), ClientError> {
+        let connection = self.connection().await?;
+        let names: Vec<Str> = names.iter().map(|name| name.clone().into()).collect();
+        let request = delete_topics_request(&connection, &names, self.timeout)?;
+        for topic in connection.call_with_timeout(self.timeout, &request).await?.responses {
+            if topic.error_code != 0 && topic.error_code != ErrorCode::UnknownTopicOrPartition.code() {
+                let context = format!("cannot delete topic {}", topic.name.as_deref().unwrap_or("?"));
                 return Err(ClientError::broker(context, topic.error_code, topic.error_message.as_deref()));
             }
         }
@@ -445,4 +460,19 @@ fn topic_from_metadata(name: &str, described: &MetadataResponseTopic) -> Result<
     partitions.sort_unstable_by_key(|partition| partition.partition);
     let replicas = described.partitions[0].replica_nodes.len();
     Ok(Topic { name: name.to_owned().into(), id: described.topic_id, replicas, partitions })
+}
+
+/// Returns the request that deletes topics by name, in the version that the connection uses.
+pub(crate) fn delete_topics_request(
+    connection: &Connection,
+    names: &[Str],
+    timeout: Duration,
+) -> Result<DeleteTopicsRequest, ClientError> {
+    let state = |name: &Str| DeleteTopicState { name: Some(name.clone()), ..Default::default() };
+    let is_v6_or_later = connection.version::<DeleteTopicsRequest>()? >= 6;
+    Ok(DeleteTopicsRequest {
+        topics: if is_v6_or_later { names.iter().map(state).collect() } else { Vec::new() },
+        topic_names: if is_v6_or_later { Vec::new() } else { names.to_vec() },
+        timeout_ms: timeout.as_millis() as i32,
+    })
 }

@@ -1,27 +1,31 @@
 //! `loadgen consume`: consumes topics from the beginning or the end, alone or in groups, at full speed or at a
 //! limited rate.
 
+use std::sync::Arc;
+
 use super::{mb_per_second, per_second};
 use crate::args::ConsumeArgs;
 use crate::client::ClientError;
-use crate::consumer::{self, ConsumeStats, END_TO_END, Plan};
+use crate::consumer::{self, ConsumeStats, END_TO_END, EarlyMembers, Plan};
 use crate::part::{Context, UsageMeter};
 use crate::report::{Latency, Report, WorkTotals};
 use crate::tally::Goal;
-use crate::threads::{self, Sharing};
+use crate::threads;
 use crate::topic_set::TopicSet;
 
 pub(super) fn run(args: &ConsumeArgs, topics: &TopicSet, context: &Context) -> Result<Report, ClientError> {
+    let start_members = || EarlyMembers::start(args, topics, &context.team, &context.link.stop);
+    let memberships = start_members().map(|members| members.hand_over()).transpose()?;
+    let is_group = memberships.is_some();
     let plan = Plan {
+        memberships: Arc::new(memberships.unwrap_or_default()),
         args: args.clone(),
         connect_config: args.target.cluster.connect_config()?,
         topics: topics.clone(),
         team: context.team.clone(),
         clock: context.clock,
     };
-    let is_group = args.group.name.is_some();
-    let sharing =
-        if is_group { Sharing::Whole(args.group.groups * args.group.consumers) } else { Sharing::Sliced };
+    let sharing = args.sharing();
     let assignments = threads::divide(topics, sharing, args.target.cluster.threads, &context.team);
     let mut report = topics.report(&args.target, assignments.len());
     report.put("consumers", assignments.iter().map(Vec::len).sum::<usize>());

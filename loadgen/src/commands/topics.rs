@@ -8,13 +8,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use wire::kafka::create_topics::{CreatableTopic, CreateTopicsRequest};
-use wire::kafka::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use wire::kafka::metadata::{MetadataRequest, MetadataRequestTopic};
 use wire::kafka::{ErrorCode, Str};
 
 use super::per_second;
 use crate::args::TopicsArgs;
-use crate::client::{ClientError, ConnectConfig, Connection};
+use crate::client::{ClientError, ConnectConfig, Connection, delete_topics_request};
 use crate::limits::RETRY_BACKOFF;
 use crate::part::{Context, UsageMeter};
 use crate::report::{Latency, Report, WorkTotals};
@@ -199,13 +198,7 @@ impl TopicAdmin {
     }
 
     async fn delete(&self, names: &[Str]) -> Result<(), ClientError> {
-        let state = |name: &Str| DeleteTopicState { name: Some(name.clone()), ..Default::default() };
-        let is_v6_or_later = self.connection.version::<DeleteTopicsRequest>()? >= 6;
-        let request = DeleteTopicsRequest {
-            topics: if is_v6_or_later { names.iter().map(state).collect() } else { Vec::new() },
-            topic_names: if is_v6_or_later { Vec::new() } else { names.to_vec() },
-            timeout_ms: self.plan.timeout.as_millis() as i32,
-        };
+        let request = delete_topics_request(&self.connection, names, self.plan.timeout)?;
         let started = reactor::now();
         let response = self.connection.call_with_timeout(self.plan.timeout, &request).await?;
         self.record_request(DELETE, started.elapsed(), names);

@@ -17,45 +17,51 @@ use wire::kafka::offset_fetch::{
 
 use super::reader::{Consumer, Positions};
 use crate::args::ConsumeArgs;
-use crate::client::{ClientError, Connection};
+use crate::client::{ClientError, Cluster, Connection};
 use crate::group_member::{Group, Member, MemberSettings, Membership, requires_rejoin};
 use crate::limits::RETRY_BACKOFF;
-use crate::tally::unless;
+use crate::tally::{Tally, unless};
+use crate::threads::ThreadAssignment;
 
 /// How often a member sends a heartbeat, from which it learns of a rebalance.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a member that was killed keeps its partitions.
 const SESSION_TIMEOUT_MS: i32 = 30_000;
 
-/// Returns the name of the group of consumer number `consumer`.
-pub(super) fn name(args: &ConsumeArgs, topic_number: usize, consumer: usize) -> String {
-    let group = &args.group;
-    let topic_number = args.topics.map(|_| topic_number);
-    let group_number = (group.groups > 1).then_some(consumer / group.consumers % group.groups);
-    let numbers = topic_number.into_iter().chain(group_number).map(|number| number.to_string());
-    group.name.iter().cloned().chain(numbers).collect::<Vec<_>>().join("-")
-}
-
-/// Runs a member until the thread's consumers end. After a retriable failure, it finds the coordinator again.
-pub(super) async fn run(consumer: Rc<Consumer>, name: String) {
-    let shared = consumer.shared.clone();
-    let (topic, target) = (&consumer.prepared().topic, &shared.plan.args.target);
+/// Creates the member for `client`, whose number determines its group.
+pub(super) fn member(args: &ConsumeArgs, client: &ThreadAssignment, cluster: &Rc<Cluster>, tally: &Rc<Tally>) -> Member {
+    let (group, topic) = (&args.group, &client.topic);
+    let number = client.thread / group.consumers;
+    let numbers = [args.topics.map(|_| number / group.groups), (group.groups > 1).then_some(number % group.groups)];
+    let numbers = numbers.into_iter().flatten().map(|number| number.to_string());
+    let name = group.name.iter().cloned().chain(numbers).collect::<Vec<_>>().join("-");
     let settings = MemberSettings {
         topic: topic.name.as_str().to_owned(),
         partitions: topic.partitions.len(),
         heartbeat_interval: HEARTBEAT_INTERVAL,
         session_timeout_ms: SESSION_TIMEOUT_MS,
-        timeout: target.timeout(),
+        timeout: args.target.timeout(),
     };
-    let group = Str::from(name.as_str());
-    let member =
-        Member::new(shared.cluster.clone(), Rc::new(settings), Group::new(name), shared.tally.clone());
-    let mut session =
-        Session { consumer, member, group, joined: None, committed: Positions::new(), failing_since: None };
+    Member::new(cluster.clone(), Rc::new(settings), Group::new(name), tally.clone())
+}
+
+/// Runs a member until the thread's consumers end. After a retriable failure, it finds the coordinator again.
+pub(super) async fn run(consumer: Rc<Consumer>, member: Member, early: Membership) {
+    let shared = consumer.shared.clone();
+    member.take_over(&early);
+    let mut session = Session {
+        consumer,
+        group: Str::from(member.group_name()),
+        member,
+        early: Some(early),
+        joined: None,
+        committed: Positions::new(),
+        failing_since: None,
+    };
     while let Err(error) = session.run().await {
         let since = *session.failing_since.get_or_insert_with(reactor::now);
-        if !error.is_retriable() || since.elapsed() >= target.retry_timeout() {
+        if !error.is_retriable() || since.elapsed() >= shared.plan.args.target.retry_timeout() {
             return shared.fail(error);
         }
         shared.tally.count_error();
@@ -68,6 +74,8 @@ struct Session {
     consumer: Rc<Consumer>,
     member: Member,
     group: Str,
+    /// The membership from before the run, until reading begins.
+    early: Option<Membership>,
     /// The current membership. It outlasts a connection, and the readers continue meanwhile.
     joined: Option<Membership>,
     committed: Positions,
@@ -102,7 +110,10 @@ impl Session {
 
     /// Joins the group and starts reading, from the committed offsets unless they lie before `--from`.
     async fn join(&mut self, connection: &mut Connection) -> Result<(), ClientError> {
-        let joined = self.member.join(connection).await?;
+        let joined = match self.early.take() {
+Some(early) => early,
+None => self.member.join(connection).await?,
+};
         self.committed = self.fetch_offsets(connection, &joined.partitions).await?;
         let starts = &self.consumer.prepared().starts;
         let position =

@@ -93,6 +93,9 @@ impl Workload<'_> {
             let span = span_of(position.start.line());
             if let Event::Scalar(scalar, ..) = &event {
                 parser.check_text(&span, scalar)?;
+                if key.is_none() && scalar.contains('\u{a0}') {
+                    return Err(parser.error_at(&span, "replace the no-break spaces (U+00A0) by ordinary ones"));
+                }
             }
             match (event, key.take()) {
                 (Event::MappingStart(..), None) if !has_mapping => has_mapping = true,
@@ -122,7 +125,7 @@ impl Workload<'_> {
                 (_, None) => {}
             }
         }
-        Ok(())
+        if has_mapping { Ok(()) } else { Err(parser.error_at(&(0..0), "the file has no fields")) }
     }
 
     fn check_name(&self, name: &str) -> Result<(), String> {
@@ -374,6 +377,8 @@ testDurationMinutes: 2 # comment
             ("topics: 2", "topics: [2]", ":2: topics must be a single value"),
             ("topics: 2", "topics: 1.000", ":2: topics: \"1.000\" is not a whole number"),
             ("topics: 2", "topics: 50000", ":2: part \"consumers\": 600000 clients are too many"),
+            (": ", ":\u{a0}", ":1: replace the no-break spaces"),
+            (WORKLOAD, "# nothing", ":1: the file has no fields"),
             ("topics: 2", "", ".yaml: topics is required"),
             ("topics: 2", "topics: 2\ntopics: 3", ":3: topics appears twice"),
             ("topics: 2", "topics: 2: 3", ":2: invalid YAML"),

@@ -4,6 +4,7 @@
 
 mod broker;
 mod run_files;
+mod workers;
 
 use std::fmt::Write as _;
 use std::process::{Command, Output};

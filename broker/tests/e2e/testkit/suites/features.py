@@ -5,6 +5,7 @@ import os
 from .. import packages
 from ..environment import QUICK
 from ..runner import export, need, run, run_unittest, suite, use_python
+from ..servers import kafka_distribution
 from . import requirements
 
 APICURIO = "2.3.1.Final"
@@ -49,6 +50,16 @@ def many_cores(*arguments):
     use_python(*requirements.CLIENTS)
     export(SHARDS=os.environ.get("SHARDS") or "64,64,48")
     run_unittest(*arguments)
+
+
+@suite("load-workers")
+def load_workers(*arguments: str) -> None:
+    """The workers of loadgen in network namespaces, against three nodes and Apache Kafka. It needs root."""
+    need("ip", "unshare")
+    use_python(*requirements.CLIENTS)
+    # The private network has no way out, so the download comes first.
+    kafka_distribution()
+    run("unshare", "--net", "--mount", "python3", "-m", "unittest", "--verbose", *arguments)
 
 
 @suite("memory", seconds=1800)
