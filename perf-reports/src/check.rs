@@ -146,6 +146,7 @@ fn check_workload(
         let values = |runs: &[Vec<metrics::Metric>]| {
             median(&runs.iter().filter_map(|metrics| metrics::find(metrics, name)).collect::<Vec<_>>())
         };
+        let better = metrics::direction(&metrics::of_runs(&before, name), &metrics::of_runs(&metrics, name));
         let Some(before) = values(&before) else { continue };
         let Some(now) = values(&metrics) else {
             return Err(ReportError::invalid_input(format!(
@@ -154,9 +155,10 @@ fn check_workload(
         };
         let ratio_now = ratio::between(before, now);
         let limit = 1.0 + tolerance;
-        let (is_regression, allowed) = match metric.better {
+        let (is_regression, allowed) = match better {
+            Better::Neither => (false, "any, because it follows from the load".to_owned()),
             Better::Lower => (ratio_now > limit, format!("at most {}", format_ratio(limit))),
-            _ => (ratio_now < 1.0 / limit, format!("at least {}", format_ratio(1.0 / limit))),
+            Better::Higher => (ratio_now < 1.0 / limit, format!("at least {}", format_ratio(1.0 / limit))),
         };
         let values = format!(
             "{} before, {} now, ratio {} (allowed: {allowed})",

@@ -10,7 +10,8 @@ use crate::error::ReportError;
 use crate::metrics::{self, Better, Metric};
 use crate::number::{format_ratio, median, significant};
 use crate::ratio::{self, Spread, Verdict};
-use crate::run::Run;
+use crate::render::{self, Side};
+use crate::run::{Run, keeps_falling};
 
 /// The labels of the two sides, and the noise threshold.
 #[derive(Clone, Debug)]
@@ -33,9 +34,6 @@ struct Row {
     verdict: Verdict,
 }
 
-/// The metrics of both runs of a pair.
-type PairMetrics = (Vec<Metric>, Vec<Metric>);
-
 /// The comparison of all metrics that both sides have.
 #[derive(Debug)]
 pub(crate) struct Comparison {
@@ -43,6 +41,7 @@ pub(crate) struct Comparison {
     pairs: Vec<(String, String)>,
     warnings: Vec<String>,
     rows: Vec<Row>,
+    is_unsettled: bool,
 }
 
 /// Pairs runs that are given in the order A1 B1 A2 B2 ….
@@ -91,32 +90,64 @@ pub(crate) fn compare(pairs: &[(Run, Run)], settings: Settings) -> Result<Compar
             )));
         }
     }
-    let metrics: Vec<PairMetrics> =
-        pairs.iter().map(|(first, second)| (metrics::extract(first), metrics::extract(second))).collect();
-    let rows: Vec<Row> = metrics[0].0.iter().filter_map(|metric| row(metric, &metrics, &settings)).collect();
+    let firsts: Vec<Vec<Metric>> = pairs.iter().map(|pair| metrics::extract(&pair.0)).collect();
+    let seconds: Vec<Vec<Metric>> = pairs.iter().map(|pair| metrics::extract(&pair.1)).collect();
+    let mut rows: Vec<Row> =
+        firsts[0].iter().filter_map(|metric| row(&metric.name, &firsts, &seconds, &settings)).collect();
     if rows.is_empty() {
         return Err(ReportError::invalid_input("the two sides have no metric in common"));
     }
+    let trends = warming_up(pairs, &rows, &settings);
+    let mut runs = pairs.iter().flat_map(|(first, second)| [first, second]);
+    let is_unsettled =
+        !trends.is_empty() || runs.any(|run| run.unsettled().is_some_and(|why| !why.is_empty()));
+    for row in rows.iter_mut().filter(|row| is_unsettled && row.verdict != Verdict::NotJudged) {
+        row.verdict = Verdict::Unsettled;
+    }
     Ok(Comparison {
-        warnings: warnings(pairs),
+        warnings: [trends, warnings(pairs)].concat(),
         pairs: pairs.iter().map(|(first, second)| (first.label.clone(), second.label.clone())).collect(),
         settings,
         rows,
+        is_unsettled,
     })
 }
 
+/// Describes each median latency that fell from every run of a side to the next.
+fn warming_up(pairs: &[(Run, Run)], rows: &[Row], settings: &Settings) -> Vec<String> {
+    let mut trends = Vec::new();
+    if pairs.iter().any(|pair| pair.0.workload() != pairs[0].0.workload()) {
+        return trends;
+    }
+    for row in rows.iter().filter(|row| row.name.ends_with("_p50_ms")) {
+        for (side, values) in [(&settings.first, &row.first), (&settings.second, &row.second)] {
+            if keeps_falling(values) {
+                let values: Vec<String> = values.iter().copied().map(significant).collect();
+                let metric = metrics::heading(&row.name);
+                trends.push(format!(
+                    "{side} was still warming up: {metric}, fell with each run ({}).",
+                    values.join(" → ")
+                ));
+            }
+        }
+    }
+    trends
+}
+
 /// Compares one metric. Returns `None` unless every run of both sides has it.
-fn row(metric: &Metric, metrics: &[PairMetrics], settings: &Settings) -> Option<Row> {
-    let name = &metric.name;
-    let values =
-        |side: &dyn Fn(&PairMetrics) -> Option<f64>| metrics.iter().map(side).collect::<Option<Vec<f64>>>();
-    let first = values(&|pair| metrics::find(&pair.0, name))?;
-    let second = values(&|pair| metrics::find(&pair.1, name))?;
+fn row(name: &str, firsts: &[Vec<Metric>], seconds: &[Vec<Metric>], settings: &Settings) -> Option<Row> {
+    let (first, second) = (metrics::of_runs(firsts, name), metrics::of_runs(seconds, name));
+    if first.len() < firsts.len() || second.len() < seconds.len() {
+        return None;
+    }
+    let better = metrics::direction(&first, &second);
+    let [first, second] =
+        [first, second].map(|side| side.iter().map(|metric| metric.value).collect::<Vec<f64>>());
     let ratios: Vec<f64> =
         first.iter().zip(&second).map(|(first, second)| ratio::between(*first, *second)).collect();
     let spread = Spread::from_ratios(&ratios)?;
-    let verdict = spread.verdict(metric.better, settings.noise);
-    Some(Row { name: name.clone(), better: metric.better, first, second, ratios, spread, verdict })
+    let verdict = spread.verdict(better, settings.noise);
+    Some(Row { name: name.to_owned(), better, first, second, ratios, spread, verdict })
 }
 
 fn warnings(pairs: &[(Run, Run)]) -> Vec<String> {
@@ -139,6 +170,16 @@ fn warnings(pairs: &[(Run, Run)]) -> Vec<String> {
                 first.label, first.host.name, second.label, second.host.name
             ));
         }
+    }
+    let runs = pairs.iter().flat_map(|(first, second)| [first, second]);
+    let unknown = runs
+        .filter(|run| run.unsettled().is_none() && run.parts.iter().any(|part| !part.intervals.is_empty()));
+    let unknown: Vec<&str> = unknown.map(|run| run.label.as_str()).collect();
+    if !unknown.is_empty() {
+        warnings.push(format!(
+            "It is unknown whether these runs had settled, because they are short or their load varies: {}.",
+            unknown.join(", ")
+        ));
     }
     if !is_interleaved(pairs) {
         warnings.push(
@@ -190,6 +231,12 @@ impl Comparison {
     fn explanation(&self) -> String {
         let Settings { first, second, noise } = &self.settings;
         let pairs = self.pairs.len();
+        if self.is_unsettled {
+            return format!(
+                "There is no verdict, because the runs had not settled. Repeat them with a longer --warmup, or \
+                 at a rate that both brokers sustain. Ratios are {second} / {first}."
+            );
+        }
         if pairs < ratio::PAIRS_MIN {
             let count = if pairs == 1 { "One pair" } else { "Two pairs" };
             return format!(
@@ -214,11 +261,24 @@ impl Comparison {
         out
     }
 
-    pub(crate) fn document(&self) -> Document {
-        let mut blocks = vec![Block::Text(self.explanation()), Block::Table(self.table())];
+    /// Builds the page, whose charts have both sides on the same axes.
+    pub(crate) fn document(&self, pairs: &[(Run, Run)]) -> Document {
+        let introduce = if self.is_unsettled { Block::Lead } else { Block::Text };
+        let mut blocks = vec![introduce(self.explanation())];
         if !self.warnings.is_empty() {
-            blocks.push(Block::List(self.warnings.clone()));
+            blocks.extend([Block::Heading("Caveats".to_owned()), Block::List(self.warnings.clone())]);
         }
+        let sides = [
+            Side { name: self.settings.first.clone(), runs: pairs.iter().map(|pair| &pair.0).collect() },
+            Side { name: self.settings.second.clone(), runs: pairs.iter().map(|pair| &pair.1).collect() },
+        ];
+        blocks.push(Block::Heading("Charts".to_owned()));
+        if pairs.len() > 1 {
+            let text = "Percentiles and time series are those of each side's run with the median p99. Bars are medians.";
+            blocks.push(Block::Text(text.to_owned()));
+        }
+        blocks.extend(render::charts(&sides, &sides, None));
+        blocks.extend([Block::Heading("Metrics".to_owned()), Block::Table(self.table())]);
         blocks.push(Block::Heading("Pairs".to_owned()));
         let pairs = self.pairs.iter().map(|(first, second)| format!("{first} and {second}"));
         blocks.push(Block::List(pairs.collect()));
@@ -244,7 +304,7 @@ impl Comparison {
             "kind": "comparison", "format": 1,
             "a": self.settings.first, "b": self.settings.second, "noise": self.settings.noise,
             "pairs": self.pairs.iter().map(|(a, b)| json!({"a": a, "b": b})).collect::<Vec<_>>(),
-            "doubts": self.warnings,
+            "doubts": self.warnings, "unsettled": self.is_unsettled,
             "figures": rows.collect::<Vec<_>>(),
         })
     }
@@ -295,6 +355,58 @@ mod tests {
     fn ratios_on_both_sides_of_one_show_no_difference() {
         let found = compare(&pairs(&[0.8, 1.1, 0.7, 0.9]), settings()).unwrap();
         assert_eq!(verdict(&found, "broker_cpu_s_per_gb"), Verdict::NoDifference);
+    }
+
+    #[test]
+    fn unsettled_run_withholds_every_verdict() {
+        let mut cold = run_json(RunParams::default());
+        (cold["settled"], cold["unsettled"]) = (json!(false), json!(["the p50 fell"]));
+        let mut pairs = pairs(&[0.5, 0.5, 0.5]);
+        pairs[0].0 = run_from_json("cold", &cold);
+        let text = compare(&pairs, settings()).unwrap().text();
+        assert!(!text.contains("better") && text.contains("cold had not settled: the p50 fell"), "{text}");
+    }
+
+    #[test]
+    fn latency_that_falls_from_run_to_run_withholds_the_verdict() {
+        let verdict_with = |p50s_ms: [f64; 3]| {
+            let mut pairs = pairs(&[1.0, 1.0, 1.0]);
+            for (pair, p50_ms) in pairs.iter_mut().zip(p50s_ms) {
+                pair.0.parts[0].results.insert("latency_p50_ms".to_owned(), json!(p50_ms));
+            }
+            verdict(&compare(&pairs, settings()).unwrap(), "latency_p50_ms")
+        };
+        assert_eq!(verdict_with([1054.0, 230.0, 137.0]), Verdict::Unsettled);
+        assert_eq!(verdict_with([139.0, 138.0, 137.0]), Verdict::Better);
+    }
+
+    #[test]
+    fn smaller_batches_at_a_fixed_rate_are_not_better() {
+        let verdicts = |requests: f64| {
+            let mut pairs = pairs(&[1.0, 1.0, 1.0]);
+            for (first, second) in &mut pairs {
+                for (run, requests, cpu_us) in [(first, 100.0, 50.0), (second, requests, 30.0)] {
+                    let results = json!({"records_due": 4000, "requests": requests, "requests_per_s": requests / 2.0,
+                        "broker_cpu_us_per_request": cpu_us});
+                    run.parts[0].results.extend(results.as_object().unwrap().clone());
+                }
+            }
+            let found = compare(&pairs, settings()).unwrap();
+            ["requests_per_s", "records_per_s", "broker_cpu_us_per_request"].map(|name| verdict(&found, name))
+        };
+        assert_eq!(verdicts(400.0), [Verdict::NotJudged; 3]);
+        assert_eq!(verdicts(105.0), [Verdict::NotJudged, Verdict::NotJudged, Verdict::Better]);
+    }
+
+    #[test]
+    fn charts_have_one_line_for_each_side() {
+        let pairs = pairs(&[0.5, 0.5, 0.5]);
+        let document = compare(&pairs, settings()).unwrap().document(&pairs);
+        let legends = document.blocks.iter().filter_map(|block| match block {
+            Block::Figure(chart, _) => Some(chart.legend()).filter(|legend| !legend.is_empty()),
+            _ => None,
+        });
+        assert_eq!(legends.collect::<Vec<_>>(), [["old", "new"]; 4]);
     }
 
     #[test]

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::number::median;
 use crate::run::{Part, Run};
 
 /// The direction in which a metric improves.
@@ -12,7 +13,7 @@ use crate::run::{Part, Run};
 pub(crate) enum Better {
     Higher,
     Lower,
-    /// The metric describes the client, not the broker under test.
+    /// The metric describes the client or the load, not the broker under test.
     Neither,
 }
 
@@ -23,10 +24,42 @@ pub(crate) struct Metric {
     pub(crate) name: String,
     pub(crate) value: f64,
     pub(crate) better: Better,
+    /// Whether the value is a rate that the load prescribed, and that the broker kept up with.
+    is_prescribed: bool,
+    /// For a cost per request, the records in each request.
+    records_per_request: Option<f64>,
+}
+
+/// The factor within which requests count as equally large.
+const REQUEST_SIZE_FACTOR_MAX: f64 = 1.1;
+
+impl Metric {
+    fn new(name: String, value: f64, better: Better, part: Option<&Part>) -> Self {
+        let is_prescribed = name.ends_with("_per_s") && part.is_some_and(Part::kept_its_rate);
+        let request_size = |part: &Part| Some(part.result("records")? / part.result("requests")?);
+        let records_per_request = part.filter(|_| name.ends_with("_per_request")).and_then(request_size);
+        Self { name, value, better, is_prescribed, records_per_request }
+    }
+}
+
+/// Returns the direction in which to judge one metric of several runs. There is none for a rate that all of them
+/// were given, nor for a cost per request if the requests differ in size, since smaller requests are cheaper.
+pub(crate) fn direction(first: &[&Metric], second: &[&Metric]) -> Better {
+    let size = |side: &[&Metric]| {
+        median(&side.iter().filter_map(|metric| metric.records_per_request).collect::<Vec<_>>())
+    };
+    let sizes = size(first).zip(size(second));
+    let sizes_differ =
+        sizes.is_some_and(|(one, other)| one.max(other) > REQUEST_SIZE_FACTOR_MAX * one.min(other));
+    if sizes_differ || first.iter().chain(second).all(|metric| metric.is_prescribed) {
+        Better::Neither
+    } else {
+        first[0].better
+    }
 }
 
 /// The recognized name suffixes, in display order.
-const SUFFIXES: [(&str, Better); 14] = [
+const SUFFIXES: [(&str, Better); 18] = [
     ("_mb_per_s", Better::Higher),
     ("records_per_s", Better::Higher),
     ("requests_per_s", Better::Higher),
@@ -39,9 +72,16 @@ const SUFFIXES: [(&str, Better); 14] = [
     ("_p99_ms", Better::Lower),
     ("_p99.9_ms", Better::Lower),
     ("_max_ms", Better::Lower),
+    ("_clock_error_ms", Better::Neither),
     ("_resident_mb_max", Better::Lower),
     ("_written_gb_per_gb", Better::Lower),
+    ("write_amplification", Better::Lower),
+    ("zero_copy_percent", Better::Higher),
+    ("_per_request", Better::Lower),
 ];
+
+/// The starts of names that describe the client, the host or how the load was batched.
+const NOT_JUDGED: [&str; 4] = ["client_", "probe_", "records_per_request", "pipelined_per_request"];
 
 /// The index of the first percentile in [`SUFFIXES`].
 const FIRST_PERCENTILE: usize = 7;
@@ -62,14 +102,17 @@ pub(crate) fn extract(run: &Run) -> Vec<Metric> {
         let prefix = if run.parts.len() == 1 { String::new() } else { format!("{}/", part.name) };
         for name in part.results.keys() {
             let (Some(value), Some((rank, better))) = (part.result(name), classify(name)) else { continue };
-            let metric = Metric { name: format!("{prefix}{name}"), value, better };
+            // Where records are the work, more requests only mean smaller batches.
+            let counts_batches = name == "requests_per_s" && part.result("records_per_s").is_some();
+            let better = if counts_batches { Better::Neither } else { better };
+            let metric = Metric::new(format!("{prefix}{name}"), value, better, Some(part));
             found.insert(sort_key(part_index, rank, name), metric);
         }
     }
     for (name, value) in broker_metrics(run) {
         let known = found.values().any(|metric| metric.name == name);
         if let (false, Some((rank, better))) = (known, classify(name)) {
-            let metric = Metric { name: name.to_owned(), value, better };
+            let metric = Metric::new(name.to_owned(), value, better, None);
             found.insert(sort_key(run.parts.len(), rank, name), metric);
         }
     }
@@ -87,14 +130,19 @@ fn sort_key(part: usize, rank: usize, name: &str) -> (usize, usize, String, usiz
     }
 }
 
+/// Returns the metric with the given name of each run that has it.
+pub(crate) fn of_runs<'a>(runs: &'a [Vec<Metric>], name: &str) -> Vec<&'a Metric> {
+    runs.iter().filter_map(|metrics| metrics.iter().find(|metric| metric.name == name)).collect()
+}
+
 /// Returns the value of the metric with the given name.
 pub(crate) fn find(metrics: &[Metric], name: &str) -> Option<f64> {
     metrics.iter().find(|metric| metric.name == name).map(|metric| metric.value)
 }
 
-/// Computes the broker's resource usage over the whole run, relative to the payload of all parts.
+/// Computes the broker's resource usage over the whole run, relative to [`Run::payload_bytes`].
 fn broker_metrics(run: &Run) -> Vec<(&'static str, f64)> {
-    let bytes: f64 = run.parts.iter().filter_map(Part::bytes).sum();
+    let bytes = run.payload_bytes();
     let Some(usage) = &run.usage.broker else { return Vec::new() };
     let mut metrics = Vec::new();
     if bytes > 0.0 {
@@ -112,8 +160,8 @@ fn classify(name: &str) -> Option<(usize, Better)> {
         return Some((SUFFIXES.len(), Better::Lower));
     }
     let rank = SUFFIXES.iter().position(|(suffix, _)| name.ends_with(suffix))?;
-    let is_client = name.starts_with("client_");
-    Some((rank, if is_client { Better::Neither } else { SUFFIXES[rank].1 }))
+    let is_judged = !NOT_JUDGED.iter().any(|start| name.starts_with(start));
+    Some((rank, if is_judged { SUFFIXES[rank].1 } else { Better::Neither }))
 }
 
 /// Converts a metric name into a readable heading that ends with the unit.
@@ -183,6 +231,7 @@ mod tests {
         let mut two = run_json(RunParams::default());
         let mut reading = two["parts"][0].clone();
         reading["name"] = json!("backfill");
+        reading["results"].as_object_mut().unwrap().remove("value_bytes");
         for part in [&mut two["parts"][0], &mut reading] {
             part["results"].as_object_mut().unwrap().remove("broker_cpu_s_per_gb");
         }
@@ -191,7 +240,11 @@ mod tests {
         assert!(find(&metrics, "produce/latency_p99_ms").is_some());
         assert!(find(&metrics, "backfill/latency_p99_ms").is_some());
         let cpu = find(&metrics, CPU).unwrap();
-        assert!((cpu - 0.25).abs() < 1e-9, "CPU must be divided by the bytes of both parts: {cpu}");
+        assert!((cpu - 0.5).abs() < 1e-9, "consumed bytes must not count: {cpu}");
+        assert!((find(&metrics, WRITTEN).unwrap() - 2.0).abs() < 1e-9);
+        two["parts"].as_array_mut().unwrap().remove(0);
+        let reading_only = extract(&run_from_json("a", &two));
+        assert!((find(&reading_only, CPU).unwrap() - 0.5).abs() < 1e-9, "unless nothing was produced");
     }
 
     #[test]

@@ -41,6 +41,8 @@ pub(crate) enum Verdict {
     /// The difference is within the spread or the noise threshold.
     NoDifference,
     TooFewPairs,
+    /// A run had not settled, so its metrics describe a transient state.
+    Unsettled,
     /// The metric has no better direction.
     NotJudged,
 }
@@ -52,6 +54,7 @@ impl Verdict {
             Self::Worse => "worse",
             Self::NoDifference => "no difference that the spread allows",
             Self::TooFewPairs => "too few pairs to say",
+            Self::Unsettled => "no verdict: not settled",
             Self::NotJudged => "not judged",
         }
     }

@@ -1,39 +1,56 @@
 //! `render`: builds one report from a set of runs, including the context needed to judge their validity.
 
+mod charts;
+mod searches;
 mod summary;
 
 use std::collections::BTreeMap;
 
+pub(crate) use charts::{Side, charts};
 pub(crate) use summary::{json, sort, summary};
 
-use crate::chart::{BarChart, LineChart, Scale, Series, downsample};
-use crate::document::{Block, Chart, Document, Table};
+use crate::document::{Block, Document, Table};
 use crate::limits::COLUMNS_MAX;
 use crate::metrics::{self, Metric};
 use crate::number::significant;
-use crate::run::{Latency, Part, Run};
-
-/// The percentiles listed in the table below a percentile chart.
-const SPECTRUM: [f64; 6] = [50.0, 90.0, 99.0, 99.9, 99.99, 100.0];
+use crate::run::Run;
 
 /// The latency origin of an open-loop run. Any other origin indicates a closed loop.
 const OPEN_LOOP: &str = "intended time";
 
 /// Builds the report for `runs`.
 pub(crate) fn document(title: Option<&str>, runs: &[Run], target_ms: Option<f64>) -> Document {
+    let searches = searches::group(runs);
     let default_title = match runs {
+        _ if !searches.is_empty() => "The highest rate that keeps the p99".to_owned(),
         [run] => run.label.clone(),
         _ => format!("{} loadgen runs", runs.len()),
     };
-    let mut blocks = vec![Block::Lead(summary(runs, target_ms)), Block::Table(runs_table(runs))];
+    let mut by_broker: BTreeMap<String, Vec<&Run>> = BTreeMap::new();
+    let mut sides = Vec::new();
+    for run in runs.iter().filter(|run| run.limit.is_none()) {
+        by_broker.entry(run.broker_name()).or_default().push(run);
+        sides.push(Side { name: run.label.clone(), runs: vec![run] });
+    }
+    let mut curves: Vec<Side<'_>> = by_broker.into_iter().map(|(name, runs)| Side { name, runs }).collect();
+    for search in &searches {
+        curves.extend(search.curve());
+        sides.extend(search.highest_kept());
+    }
+    let mut blocks: Vec<Block> =
+        summary(runs, target_ms).lines().map(|line| Block::Lead(line.to_owned())).collect();
+    // A search overloads the broker on purpose, and its table explains each step that it does not draw.
+    let drawn = sides.iter().flat_map(|side| &side.runs);
     let warnings: Vec<String> =
-        runs.iter().flat_map(Run::warnings).chain(closed_loop_warnings(runs)).collect();
+        drawn.flat_map(|run| run.warnings()).chain(closed_loop_warnings(runs)).collect();
     if !warnings.is_empty() {
         blocks.push(Block::Heading("Caveats".to_owned()));
         blocks.push(Block::List(warnings));
     }
     blocks.push(Block::Heading("Charts".to_owned()));
-    blocks.extend(charts(runs, target_ms));
+    blocks.extend(charts(&curves, &sides, target_ms.or_else(|| searches::target_ms(&searches))));
+    blocks.extend(searches.iter().flat_map(searches::Search::steps));
+    blocks.extend([Block::Heading("Runs".to_owned()), Block::Table(runs_table(runs))]);
     blocks.push(Block::Heading("Metrics".to_owned()));
     blocks.push(Block::Table(metrics_table(runs)));
     blocks.push(Block::Heading("Workloads and commands".to_owned()));
@@ -41,6 +58,12 @@ pub(crate) fn document(title: Option<&str>, runs: &[Run], target_ms: Option<f64>
     blocks.push(Block::List(workloads.collect()));
     blocks.push(Block::Code(runs.iter().map(|run| run.command_line.join(" ")).collect()));
     Document { title: title.map_or(default_title, str::to_owned), blocks }
+}
+
+/// Returns the records per second that a run asked for. An unthrottled run has the highest rate.
+fn requested_rate(run: &Run) -> u64 {
+    let rate: f64 = run.parts.iter().filter_map(|part| part.settings.get("rate")?.as_f64()).sum();
+    if rate > 0.0 { rate as u64 } else { u64::MAX }
 }
 
 fn runs_table(runs: &[Run]) -> Table {
@@ -87,8 +110,10 @@ fn metrics_table(runs: &[Run]) -> Table {
 
 fn closed_loop_warnings(runs: &[Run]) -> Vec<String> {
     let mut warnings = Vec::new();
-    for (label, part) in labeled_parts(runs) {
-        for latency in part.latencies.iter().filter(|latency| latency.from != OPEN_LOOP) {
+    for run in runs {
+        let label = &run.label;
+        let latencies = run.parts.iter().flat_map(|part| &part.latencies);
+        for latency in latencies.filter(|latency| latency.from != OPEN_LOOP) {
             warnings.push(format!(
                 "Latency \"{}\" of {label} is measured from {} (closed loop): a slow response delays \
                  the next request, so stalls are under-counted.",
@@ -96,231 +121,8 @@ fn closed_loop_warnings(runs: &[Run]) -> Vec<String> {
             ));
         }
     }
+    warnings.dedup();
     warnings
-}
-
-fn charts(runs: &[Run], target_ms: Option<f64>) -> Vec<Block> {
-    let labeled_parts = labeled_parts(runs);
-    let mut names: Vec<&str> = Vec::new();
-    for latency in labeled_parts.iter().flat_map(|(_, part)| &part.latencies) {
-        let name = canonical_name(&latency.name);
-        if !names.contains(&name) {
-            names.push(name);
-        }
-    }
-    let mut blocks = Vec::new();
-    for name in names {
-        blocks.extend(spectrum(name, &labeled_parts, target_ms));
-        blocks.extend(over_time(name, &labeled_parts, target_ms));
-        blocks.extend(throughput(name, runs, target_ms));
-    }
-    blocks.extend(bars(
-        runs,
-        metrics::CPU,
-        "Broker CPU per GB",
-        "CPU s/GB",
-        "User and system CPU seconds of all broker threads per GB (10⁹ bytes) of payload; lower is better.",
-    ));
-    blocks.extend(bars(
-        runs,
-        metrics::WRITTEN,
-        "Written to disk per GB",
-        "GB/GB",
-        "Bytes that the broker wrote to disk per byte of payload.",
-    ));
-    blocks.extend(bars(
-        runs,
-        metrics::READ,
-        "Read from disk per GB",
-        "GB/GB",
-        "Bytes that the broker read from disk per byte of payload.",
-    ));
-    blocks.extend(memory(runs));
-    blocks
-}
-
-/// Returns every part of every run with its series label. Each part of a scenario is a separate series.
-fn labeled_parts(runs: &[Run]) -> Vec<(String, &Part)> {
-    let mut labeled_parts = Vec::new();
-    for run in runs {
-        for part in &run.parts {
-            let name =
-                if run.parts.len() == 1 { run.label.clone() } else { format!("{} {}", run.label, part.name) };
-            labeled_parts.push((name, part));
-        }
-    }
-    labeled_parts
-}
-
-fn latency<'a>(part: &'a Part, name: &str) -> Option<&'a Latency> {
-    part.latencies.iter().find(|latency| canonical_name(&latency.name) == name)
-}
-
-fn lines(chart: LineChart, table: Option<Table>) -> Option<Block> {
-    (!chart.is_empty()).then_some(Block::Figure(Box::new(Chart::Lines(chart)), table))
-}
-
-fn spectrum(name: &str, labeled_parts: &[(String, &Part)], target_ms: Option<f64>) -> Option<Block> {
-    let found: Vec<(&str, &Latency)> = labeled_parts
-        .iter()
-        .filter_map(|(label, part)| Some((label.as_str(), latency(part, name)?)))
-        .collect();
-    let series: Vec<Series> = found
-        .iter()
-        .map(|(label, latency)| Series {
-            name: (*label).to_owned(),
-            points: latency.spectrum.iter().filter_map(|(percent, ms)| Some((*percent, (*ms)?))).collect(),
-        })
-        .collect();
-    let mut spans: Vec<String> =
-        found.iter().map(|(_, latency)| format!("from {} to {}", latency.from, latency.to)).collect();
-    spans.dedup();
-    let mut table =
-        Table::new(std::iter::once("percentile, ms").chain(found.iter().map(|(label, _)| *label)));
-    for percent in SPECTRUM {
-        let head = if percent < 100.0 { format!("{percent}") } else { "max".to_owned() };
-        let cells = found.iter().map(|(_, latency)| latency.at(percent).map_or(String::new(), significant));
-        table.row(std::iter::once(head).chain(cells));
-    }
-    let chart = LineChart::new(
-        format!("Percentiles of {} latency", display_name(name)),
-        format!("Latency at each percentile, measured {}; lower is better.", spans.join(" or ")),
-        ("percentile", Scale::Nines),
-        ("ms", Scale::Log),
-        series,
-    );
-    lines(chart.with_target(target_ms), Some(table))
-}
-
-/// Charts latency over time: the median, p99 and maximum for a single run, or the p99 of each of several
-/// runs.
-fn over_time(name: &str, labeled_parts: &[(String, &Part)], target_ms: Option<f64>) -> Option<Block> {
-    let points = |part: &Part, percentile: &str| {
-        let samples = part.intervals.iter().filter_map(|interval| {
-            let (_, latency) = interval.latencies.iter().find(|(key, _)| canonical_name(key) == name)?;
-            let ms = (*latency.get(percentile)?)?;
-            Some((interval.start_s, ms))
-        });
-        downsample(samples.collect())
-    };
-    let series: Vec<Series> = match labeled_parts {
-        [(_, part)] => [("median", "p50_ms"), ("99th percentile", "p99_ms"), ("maximum", "max_ms")]
-            .into_iter()
-            .map(|(label, percentile)| Series { name: label.to_owned(), points: points(part, percentile) })
-            .collect(),
-        _ => labeled_parts
-            .iter()
-            .map(|(label, part)| Series { name: label.clone(), points: points(part, "p99_ms") })
-            .filter(|line| !line.points.is_empty())
-            .collect(),
-    };
-    let prefix = if labeled_parts.len() == 1 { "" } else { "99th percentile of " };
-    let chart = LineChart::new(
-        format!("{} latency over time", capitalize(&format!("{prefix}{}", display_name(name)))),
-        "Each point is one interval of the run. Long runs are downsampled, keeping the worst value.",
-        ("seconds from the start", Scale::Linear),
-        ("ms", Scale::Log),
-        series,
-    );
-    lines(chart.with_target(target_ms), None)
-}
-
-/// Charts latency against throughput. Runs that differ only in their load form one series.
-fn throughput(name: &str, runs: &[Run], target_ms: Option<f64>) -> Option<Block> {
-    let mut curves: BTreeMap<_, Vec<(f64, f64, &str)>> = BTreeMap::new();
-    for run in runs {
-        let [part] = run.parts.as_slice() else { continue };
-        let rate = part.result("value_mb_per_s").or_else(|| part.result("batch_mb_per_s"));
-        let p99 = latency(part, name).and_then(|latency| latency.at(99.0));
-        if let (Some(rate), Some(p99)) = (rate, p99) {
-            curves.entry((run.broker_name(), run.curve())).or_default().push((rate, p99, &run.label));
-        }
-    }
-    curves.retain(|_, points| points.len() > 1);
-    let has_several_curves = |broker: &str| curves.keys().filter(|(other, _)| other == broker).count() > 1;
-    let mut table = Table::new(["run", "MB/s", "p99 ms"]);
-    let mut series = Vec::new();
-    for ((broker, workload), points) in &curves {
-        let mut points = points.clone();
-        points.sort_by(|one, other| one.0.total_cmp(&other.0));
-        for (rate, p99, label) in &points {
-            table.row([(*label).to_owned(), significant(*rate), significant(*p99)]);
-        }
-        let name = if has_several_curves(broker) {
-            format!("{broker} {}", workload.describe())
-        } else {
-            broker.clone()
-        };
-        series.push(Series { name, points: points.iter().map(|(rate, p99, _)| (*rate, *p99)).collect() });
-    }
-    let chart = LineChart::new(
-        format!("Load and {} latency", display_name(name)),
-        "p99 latency at the achieved throughput. Each point is a run, and each line is a broker and \
-         workload. Lower and further right is better.",
-        ("MB/s", Scale::Linear),
-        ("p99, ms", Scale::Log),
-        series,
-    );
-    lines(chart.with_target(target_ms), Some(table))
-}
-
-fn bars(runs: &[Run], metric: &str, title: &str, unit: &str, description: &str) -> Option<Block> {
-    let values: Vec<(String, f64)> = runs
-        .iter()
-        .filter_map(|run| {
-            let run_metrics = metrics::extract(run);
-            Some((run.label.clone(), metrics::find(&run_metrics, metric)?))
-        })
-        .collect();
-    let mut table = Table::new(["run", unit]);
-    for (label, value) in &values {
-        table.row([label.clone(), significant(*value)]);
-    }
-    let (title, description, unit) = (title.to_owned(), description.to_owned(), unit.to_owned());
-    // Scale disk charts to at least 1, so that disk bytes are seen relative to the payload.
-    let end_min = if metric == metrics::CPU { 0.0 } else { 1.0 };
-    let chart = BarChart { title, description, unit, end_min, values };
-    (!chart.is_empty()).then_some(Block::Figure(Box::new(Chart::Bars(chart)), Some(table)))
-}
-
-fn memory(runs: &[Run]) -> Option<Block> {
-    let mut table = Table::new(["run", "peak MB"]);
-    let mut series = Vec::new();
-    for run in runs {
-        let Some(usage) = &run.usage.broker else { continue };
-        let points = usage
-            .intervals
-            .iter()
-            .filter_map(|interval| Some((interval.start_s, interval.resident_bytes? / 1e6)))
-            .collect();
-        series.push(Series { name: run.label.clone(), points: downsample(points) });
-        if let Some(peak) = usage.resident_bytes_max {
-            table.row([run.label.clone(), significant(peak / 1e6)]);
-        }
-    }
-    let chart = LineChart::new(
-        "Broker memory",
-        "Resident memory during the run, excluding the page cache.",
-        ("seconds from the start", Scale::Linear),
-        ("MB", Scale::Linear),
-        series,
-    );
-    lines(chart, Some(table))
-}
-
-/// Normalizes a latency name. Produce-only runs call their produce latency just "latency".
-fn canonical_name(name: &str) -> &str {
-    if name == "latency" { "produce" } else { name }
-}
-
-/// Converts a latency name for use in a sentence.
-fn display_name(name: &str) -> String {
-    name.replace('_', " ")
-}
-
-fn capitalize(text: &str) -> String {
-    let mut characters = text.chars();
-    characters.next().map_or(String::new(), |first| first.to_uppercase().chain(characters).collect())
 }
 
 #[cfg(test)]
@@ -328,6 +130,8 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::chart::Series;
+    use crate::document::Chart;
     use crate::run::samples::{RunParams, run, run_from_json, run_json};
 
     fn document(title: Option<&str>, runs: &[Run]) -> Document {
@@ -386,6 +190,30 @@ mod tests {
         assert_eq!(curve[0].points, [(50.0, 3.0), (100.0, 9.0), (150.0, 80.0)]);
         assert_eq!(document.title, "Curve");
         assert!(document.html().contains("</svg>127.0.0.1:9092</li>"), "a single series also has a legend");
+    }
+
+    #[test]
+    fn search_leads_with_its_conclusion_and_draws_only_valid_steps() {
+        let step = |step: u32, mb_per_s: f64, verdict: &str| {
+            let rate = mb_per_s * 1000.0;
+            let mut run =
+                run_json(RunParams { rate, mb_per_s, p99_ms: mb_per_s / 10.0, ..RunParams::default() });
+            let mut reader = run["parts"][0].clone();
+            reader["results"].as_object_mut().unwrap().remove("value_bytes");
+            reader["latencies"] = json!([]);
+            run["parts"].as_array_mut().unwrap().push(reader);
+            run["limit"] = json!({"search": "s", "step": step, "target_p99_ms": 12.0, "rate": rate, "verdict": verdict,
+                "description": format!("it was {verdict}"), "conclusion": format!("After step {step}.")});
+            run_from_json(&format!("step-{step}"), &run)
+        };
+        let document =
+            document(None, &[step(1, 100.0, "kept"), step(3, 150.0, "missed"), step(2, 200.0, "client")]);
+        assert_eq!(series(&document, "Load and produce latency")[0].points, [(100.0, 10.0), (150.0, 15.0)]);
+        assert_eq!(series(&document, "Percentiles of produce latency").len(), 1);
+        let page = document.html();
+        for part in ["127.0.0.1:9092: After step 3.", "target: 12 ms", "it was client"] {
+            assert!(page.contains(part), "{part}");
+        }
     }
 
     #[test]

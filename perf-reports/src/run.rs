@@ -2,11 +2,15 @@
 //!
 //! Fields that this program does not use are ignored. A missing metric is `None`.
 
+mod settling;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use serde::de::IgnoredAny;
 use serde_derive::Deserialize;
 use serde_json::{Map, Value};
+pub(crate) use settling::keeps_falling;
 
 use crate::error::ReportError;
 use crate::file::FileKind;
@@ -20,6 +24,10 @@ const INCIDENTAL_SETTINGS: [&str; 6] = ["topic", "records", "seconds", "server",
 
 /// The settings that vary along one throughput-latency curve.
 const LOAD_SETTINGS: [&str; 2] = ["rate", "arrivals"];
+
+/// The defaults of settings that older run files lack. A setting that is null or false counts as absent too.
+const LATER_DEFAULTS: [(&str, f64); 4] =
+    [("groups", 1.0), ("consumers", 1.0), ("commit_ms", 1000.0), ("drain_ratio", 1.0)];
 
 /// The minimum fraction of scheduled records that a run must complete. Below it, the run did not achieve the
 /// requested rate.
@@ -47,10 +55,35 @@ pub(crate) struct Run {
     pub(crate) faults: Vec<String>,
     #[serde(default)]
     pub(crate) notes: BTreeMap<String, String>,
+    /// The ways in which loadgen itself limited the run.
+    #[serde(default, rename = "warnings")]
+    client_limits: Vec<String>,
+    settled: Option<bool>,
+    /// `None` in older files, which do not say whether they had settled.
+    unsettled: Option<Vec<String>>,
+    /// Present if the run is a step of `loadgen limit`.
+    pub(crate) limit: Option<LimitStep>,
+    /// The brokers whose usage was measured. Older files have none, and measured at most one.
+    #[serde(default)]
+    brokers: Vec<IgnoredAny>,
     pub(crate) host: Host,
     pub(crate) broker: Broker,
     pub(crate) parts: Vec<Part>,
     pub(crate) usage: Usage,
+}
+
+/// What a search for the limit made of one run.
+#[derive(Debug, Deserialize)]
+pub(crate) struct LimitStep {
+    /// The ID that all steps of the search share.
+    pub(crate) search: String,
+    pub(crate) step: u64,
+    pub(crate) target_p99_ms: f64,
+    pub(crate) rate: f64,
+    pub(crate) verdict: String,
+    pub(crate) description: String,
+    /// The result of the search after this step.
+    pub(crate) conclusion: String,
 }
 
 #[derive(Debug, Deserialize)]
@@ -79,6 +112,8 @@ pub(crate) struct Broker {
     #[serde(default)]
     pub(crate) bootstrap: String,
     #[serde(default)]
+    brokers: usize,
+    #[serde(default)]
     pub(crate) build: Option<BTreeMap<String, String>>,
 }
 
@@ -86,6 +121,10 @@ pub(crate) struct Broker {
 #[derive(Debug, Deserialize)]
 pub(crate) struct Part {
     pub(crate) name: String,
+    #[serde(default)]
+    command: String,
+    #[serde(default)]
+    start_s: f64,
     #[serde(default)]
     pub(crate) settings: Map<String, Value>,
     #[serde(default)]
@@ -112,6 +151,12 @@ pub(crate) struct Latency {
 #[derive(Debug, Deserialize)]
 pub(crate) struct Interval {
     pub(crate) start_s: f64,
+    #[serde(default)]
+    seconds: f64,
+    #[serde(default)]
+    records: f64,
+    #[serde(default)]
+    lag: f64,
     #[serde(default)]
     pub(crate) latencies: BTreeMap<String, BTreeMap<String, Option<f64>>>,
 }
@@ -183,6 +228,39 @@ impl Run {
         }
     }
 
+    /// Returns the bytes that rates and costs refer to: the values produced, or the batches consumed if the
+    /// run produced nothing.
+    pub(crate) fn payload_bytes(&self) -> f64 {
+        self.payload_parts().iter().map(|(_, bytes)| bytes).sum()
+    }
+
+    /// Returns the throughput of the payload, from the start of its first part to the end of its last.
+    pub(crate) fn payload_mb_per_s(&self) -> Option<f64> {
+        let parts = self.payload_parts();
+        let start_s = parts.iter().map(|(part, _)| part.start_s).reduce(f64::min)?;
+        let ends = parts.iter().filter_map(|(part, _)| Some(part.start_s + part.result("seconds")?));
+        let seconds = ends.reduce(f64::max)? - start_s;
+        (seconds > 0.0).then(|| self.payload_bytes() / 1e6 / seconds)
+    }
+
+    fn payload_parts(&self) -> Vec<(&Part, f64)> {
+        let with = |result| {
+            let parts = self.parts.iter().filter_map(|part| Some((part, part.result(result)?)));
+            parts.filter(|(_, bytes)| *bytes > 0.0).collect::<Vec<_>>()
+        };
+        Some(with("value_bytes")).filter(|parts| !parts.is_empty()).unwrap_or_else(|| with("batch_bytes"))
+    }
+
+    /// Returns the highest p99 of any part for the latency `name`.
+    pub(crate) fn p99_ms(&self, name: &str) -> Option<f64> {
+        self.parts.iter().filter_map(|part| part.latency(name)?.at(99.0)).reduce(f64::max)
+    }
+
+    /// Returns the p99 to which a target applies: end to end if that was measured, and otherwise of producing.
+    pub(crate) fn main_p99_ms(&self) -> Option<f64> {
+        self.p99_ms("end_to_end").or_else(|| self.p99_ms("produce"))
+    }
+
     /// Returns the run's workload: its command and all settings except the incidental ones.
     pub(crate) fn workload(&self) -> Workload {
         self.workload_without(&INCIDENTAL_SETTINGS)
@@ -200,7 +278,9 @@ impl Run {
         let mut settings = BTreeMap::new();
         for (index, part) in self.parts.iter().enumerate() {
             for (name, value) in &part.settings {
-                if !without.contains(&name.as_str()) {
+                let is_default = matches!(value, Value::Null | Value::Bool(false))
+                    || value.as_f64().is_some_and(|number| LATER_DEFAULTS.contains(&(name, number)));
+                if !is_default && !without.contains(&name.as_str()) {
                     let key = if self.parts.len() == 1 {
                         name.clone()
                     } else {
@@ -230,10 +310,21 @@ impl Run {
                 self.label
             ));
         }
+        if let Some(reasons) = self.unsettled().filter(|reasons| !reasons.is_empty()) {
+            warnings.push(format!("{} had not settled: {}.", self.label, reasons.join("; ")));
+        }
+        warnings.extend(self.client_limits.iter().map(|limit| format!("In {}, {limit}.", self.label)));
+        let measured = self.brokers.len().max(1);
+        if self.usage.broker.is_some() && measured < self.broker.brokers {
+            warnings.push(format!(
+                "{} measured only {measured} of {} brokers, so its CPU, disk and memory figures are incomplete.",
+                self.label, self.broker.brokers
+            ));
+        }
         for part in &self.parts {
             let counts = (part.result("records"), part.result("records_due"));
             if let (Some(records), Some(due)) = counts
-                && records < due * COMPLETED_FRACTION_MIN
+                && !part.kept_its_rate()
             {
                 warnings.push(format!(
                     "{} completed only {records} of {due} scheduled records and did not keep up with \
@@ -255,13 +346,24 @@ impl Part {
         self.results.get(name).and_then(Value::as_f64)
     }
 
-    /// Returns the payload size in bytes: the values written, or else the batches read.
-    pub(crate) fn bytes(&self) -> Option<f64> {
-        self.result("value_bytes").or_else(|| self.result("batch_bytes")).filter(|bytes| *bytes > 0.0)
+    /// Returns whether the part had a fixed rate and achieved it.
+    pub(crate) fn kept_its_rate(&self) -> bool {
+        let counts = self.result("records").zip(self.result("records_due"));
+        counts.is_some_and(|(records, due)| records >= due * COMPLETED_FRACTION_MIN)
+    }
+
+    /// Returns a latency by its canonical name.
+    pub(crate) fn latency(&self, name: &str) -> Option<&Latency> {
+        self.latencies.iter().find(|latency| latency.canonical_name() == name)
     }
 }
 
 impl Latency {
+    /// Returns the name, but "produce" for what produce-only runs call just "latency".
+    pub(crate) fn canonical_name(&self) -> &str {
+        if self.name == "latency" { "produce" } else { &self.name }
+    }
+
     /// Returns the latency at `percent`, interpolating between the recorded percentiles.
     pub(crate) fn at(&self, percent: f64) -> Option<f64> {
         let mut before: Option<(f64, f64)> = None;
@@ -289,12 +391,8 @@ pub(crate) struct Workload {
 impl Workload {
     /// Describes the workload in one line.
     pub(crate) fn describe(&self) -> String {
-        let settings: Vec<String> = self
-            .settings
-            .iter()
-            .filter(|(_, value)| *value != "null")
-            .map(|(name, value)| format!("{name}={value}"))
-            .collect();
+        let settings: Vec<String> =
+            self.settings.iter().map(|(name, value)| format!("{name}={value}")).collect();
         format!("{} {}", self.command, settings.join(" "))
     }
 
@@ -379,7 +477,7 @@ pub(crate) mod samples {
             "run": "00000000000000aa", "command": "produce",
             "command_line": ["loadgen", "produce", "--rate", params.rate.to_string(), "<&>"], "seed": 7,
             "started_at": "2026-11-21T20:00:00.000Z", "started_unix_ms": params.started_ms, "seconds": 2.0,
-            "interrupted": false, "failed": false, "faults": [], "notes": {},
+            "interrupted": false, "failed": false, "faults": [], "notes": {}, "settled": true, "unsettled": [],
             "host": {"name": "h", "kernel": "6.1", "cpu_model": "cpu <x>", "cores": 2, "memory_bytes": 8_000_000_000_u64},
             "broker": {"bootstrap": "127.0.0.1:9092", "cluster_id": null, "brokers": 1, "pid": null,
                 "command_line": null, "build": null},
@@ -448,10 +546,13 @@ mod tests {
         bad["failed"] = json!(true);
         bad["faults"] = json!(["3 records lost"]);
         bad["interrupted"] = json!(true);
+        bad["broker"]["brokers"] = json!(3);
+        bad["warnings"] = json!(["the client was a bottleneck"]);
         bad["tool"]["build"] = json!("debug");
         bad["parts"][0]["results"]["records_due"] = json!(8000);
         bad["parts"][0]["results"]["errors"] = json!(2);
         let warnings = run_from_json("a", &bad).warnings().join(" ");
+        assert!(warnings.contains("only 1 of 3 brokers") && warnings.contains("a bottleneck"), "{warnings}");
         for part in ["3 records lost", "interrupted", "debug build", "4000 of 8000", "2 requests that failed"]
         {
             assert!(warnings.contains(part), "{warnings}");
@@ -487,6 +588,11 @@ mod tests {
         };
         let older = with(json!({"bootstrap": "a:1", "from": "earliest"}));
         assert_eq!(older, with(json!({"server": "b:2", "from": "beginning"})));
+        assert_eq!(
+            older,
+            with(json!({"from": "beginning", "group": null, "end_to_end": false, "groups": 1}))
+        );
+        assert_ne!(older, with(json!({"from": "beginning", "groups": 2})));
         assert_ne!(older, with(json!({"server": "b:2", "from": "end"})));
     }
 }

@@ -2,38 +2,40 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{display_name, latency};
+use super::charts::display_name;
+use super::{requested_rate, searches};
 use crate::metrics;
 use crate::number::{compact, significant};
 use crate::run::Run;
 
 /// Sorts by command, then by requested rate with unthrottled runs last, then by start time.
 pub(crate) fn sort(runs: &mut [Run]) {
-    runs.sort_by_cached_key(|run| {
-        let rate: f64 = run.parts.iter().filter_map(|part| part.settings.get("rate")?.as_f64()).sum();
-        (run.command.clone(), if rate > 0.0 { rate as u64 } else { u64::MAX }, run.started_unix_ms)
-    });
+    runs.sort_by_cached_key(|run| (run.command.clone(), requested_rate(run), run.started_unix_ms));
 }
 
-/// Summarizes throughput, latency and which runs missed the target. The target applies to end-to-end latency
-/// if it was measured, and otherwise to produce latency.
+/// Returns one line with the conclusion of each search, and one about all other runs.
 pub(crate) fn summary(runs: &[Run], target_ms: Option<f64>) -> String {
-    let p99 =
-        |run: &Run, name| run.parts.iter().filter_map(|part| latency(part, name)?.at(99.0)).reduce(f64::max);
-    let parts = runs.iter().flat_map(|run| &run.parts);
-    let rates =
-        parts.filter_map(|part| part.result("value_mb_per_s").or_else(|| part.result("batch_mb_per_s")));
+    let mut lines: Vec<String> = searches::group(runs).iter().map(searches::Search::conclusion).collect();
+    let others: Vec<&Run> = runs.iter().filter(|run| run.limit.is_none()).collect();
+    if !others.is_empty() {
+        lines.push(summarize(&others, target_ms));
+    }
+    lines.join("\n")
+}
+
+/// Summarizes throughput, latency and which runs missed the target.
+fn summarize(runs: &[&Run], target_ms: Option<f64>) -> String {
+    let rates = runs.iter().filter_map(|run| run.payload_mb_per_s());
     let mut clauses =
         vec![if runs.len() == 1 { "One run".to_owned() } else { format!("{} runs", runs.len()) }];
     clauses.extend(span(rates).map(|span| format!("{span} MB/s")));
     for name in ["produce", "end_to_end"] {
-        let span = span(runs.iter().filter_map(|run| p99(run, name)));
+        let span = span(runs.iter().filter_map(|run| run.p99_ms(name)));
         clauses.extend(span.map(|span| format!("{} p99 {span} ms", display_name(name))));
     }
     let mut sentences = vec![clauses.join(", ")];
-    let target_latency = |run: &Run| p99(run, "end_to_end").or_else(|| p99(run, "produce"));
-    if let Some(target) = target_ms.filter(|_| runs.iter().any(|run| target_latency(run).is_some())) {
-        let late = runs.iter().filter(|run| target_latency(run).is_some_and(|ms| ms > target));
+    if let Some(target) = target_ms.filter(|_| runs.iter().any(|run| run.main_p99_ms().is_some())) {
+        let late = runs.iter().filter(|run| run.main_p99_ms().is_some_and(|ms| ms > target));
         let late: Vec<&str> = late.map(|run| run.label.as_str()).collect();
         let verdict =
             if late.is_empty() { "met".to_owned() } else { format!("missed by: {}", late.join(", ")) };
@@ -51,7 +53,8 @@ pub(crate) fn json(runs: &[Run]) -> Value {
     let entries = runs.iter().map(|run| {
         let values: Map<String, Value> =
             metrics::extract(run).into_iter().map(|metric| (metric.name, json!(metric.value))).collect();
-        json!({"run": run.label, "figures": values, "doubts": run.warnings()})
+        let limit = run.limit.as_ref().map(|step| &step.conclusion);
+        json!({"run": run.label, "figures": values, "doubts": run.warnings(), "limit": limit})
     });
     json!({"kind": "runs", "format": 1, "runs": entries.collect::<Value>()})
 }
