@@ -35,6 +35,7 @@ pub(crate) fn run(
 ) -> Result<Outcome, ClientError> {
     let warmup_s = check(args, output)?;
     if args.scenario.check {
+        eprintln!("{}: each step would warm up for {warmup_s} s", args.scenario.file.display());
         return Ok(Outcome::empty());
     }
     create_empty_directory(&args.out)?;

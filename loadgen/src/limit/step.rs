@@ -102,11 +102,22 @@ impl StepRun {
             return (Verdict::Failed, "no latency was measured".to_owned());
         };
         // More time would not help a latency that is above the target and rising.
-        let trend = part.trend(|interval| *interval.latencies.get(latency)?.get("p99_ms")?);
+        let p99_of = |interval: &Interval| *interval.latencies.get(latency)?.get("p99_ms")?;
+        let trend = part.trend(p99_of);
         let is_worsening =
             p99_ms > target_ms && trend.is_some_and(|(first, last)| last > target_ms && last >= first);
         if self.settled == Some(false) && !is_worsening {
             return (Verdict::Unsettled, format!("the step had not settled: {}", self.unsettled.join("; ")));
+        }
+        // A short transient, such as a group that forms, spoils the p99 without moving the medians.
+        let (early, late) = part.intervals.split_at(part.intervals.len() / 2);
+        let is_slow = |p99_ms: f64| p99_ms > target_ms;
+        if is_slow(p99_ms)
+            && early.iter().find_map(p99_of).is_some_and(is_slow)
+            && !late.iter().filter_map(p99_of).any(is_slow)
+        {
+            let reason = "the step had not settled: it missed the target only at its start";
+            return (Verdict::Unsettled, reason.to_owned());
         }
         let verdict = if p99_ms <= target_ms { Verdict::Kept } else { Verdict::Missed };
         (verdict, format!("the p99 was {} ms", number(p99_ms)))
@@ -207,6 +218,10 @@ mod tests {
             Verdict::Missed
         );
         assert_eq!(verdict(|second| (900.0 - 100.0 * second, 5.0), unsettled), Verdict::Unsettled);
+        assert_eq!(
+            verdict(|second| (if second < 1.0 { 3000.0 } else { 1.0 }, 5.0), |_| {}),
+            Verdict::Unsettled
+        );
         assert_eq!(verdict(|second| (9.0 - second, 5.0), unsettled), Verdict::Unsettled);
     }
 
