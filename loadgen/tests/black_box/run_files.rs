@@ -240,6 +240,25 @@ fn metrics_are_recorded_and_provide_broker_usage() {
 }
 
 #[test]
+fn warmup_is_left_out_and_every_broker_is_listed() {
+    let pids = [std::process::id(), std::os::unix::process::parent_id()];
+    let line = "latency --partitions 1 --rate 500 --size 20 --warmup 0.5 --seconds 0.4 --interval 0.2";
+    let run = Fixture::new().run(&format!("{line} --pid {} --pid {}", pids[0], pids[1]), 0);
+    let (part, brokers) = (&run["parts"][0], &run["brokers"]);
+    let count = |name: &str| part["results"][name].as_u64().unwrap();
+    assert!(count("warmup_records") > 0 && count("records") < 450, "{part}");
+    assert_eq!(count("records_due"), count("records"));
+    assert_eq!(sum(&part["intervals"], "records"), count("records"));
+    assert_eq!(run["totals"]["produced_value_bytes"], 20 * count("records"));
+    assert_eq!(run["warmup_s"], 0.5);
+    assert!(run["settled"].is_null(), "two intervals are too few to tell");
+    assert_eq!([&brokers[0]["pid"], &brokers[1]["pid"]], [pids[0], pids[1]]);
+    let cpu_s = |usage: &Value| usage["cpu_s"].as_f64().unwrap();
+    let each = cpu_s(&brokers[0]["usage"]) + cpu_s(&brokers[1]["usage"]);
+    assert!((cpu_s(&run["usage"]["broker"]) - each).abs() < 1e-6, "{run}");
+}
+
+#[test]
 fn rate_limited_consumer_reports_lag() {
     let fixture = Fixture::new();
     fixture.run("produce --partitions 1 --records 2000 --size 100 --batch-bytes 4000", 0);
@@ -320,4 +339,23 @@ fn json_flag_without_file_prints_only_json() {
     let run: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(run["parts"][0]["results"]["records"], 100);
     assert_eq!(fs::read_dir(fixture.dir.path()).unwrap().count(), 0);
+}
+
+#[test]
+fn limit_scales_each_step_and_deletes_its_topic() {
+    let fixture = Fixture::new();
+    let scenario = "[[part]]\ncommand = \"latency\"\npartitions = 1\nsize = 50\nrate = 400\nseconds = 0.3\n";
+    fs::write(fixture.dir.path().join("a.toml"), scenario).unwrap();
+    // No step can keep one microsecond.
+    let line = "limit a.toml --p99-ms 0.001 --steps 2 --warmup 0.1 --out steps";
+    let result = fixture.run(line, 1);
+    assert!(result["limit_records_per_s"].is_null(), "{result}");
+    let steps = [1, 2].map(|step| read(&fixture.dir.path().join(format!("steps/step-0{step}.json"))));
+    for (step, rate) in steps.iter().zip([400.0, 200.0]) {
+        assert_eq!(step["parts"][0]["settings"]["rate"].as_f64(), Some(rate));
+        assert_eq!((step["limit"]["rate"].as_f64(), step["warmup_s"].as_f64()), (Some(rate), Some(0.1)));
+    }
+    assert_ne!(steps[0]["parts"][0]["settings"]["topic"], steps[1]["parts"][0]["settings"]["topic"]);
+    assert_eq!(fixture.broker.response_count(ApiKey::DeleteTopics), 2);
+    assert_eq!(fixture.command(line).output().unwrap().status.code(), Some(2), "the directory is not empty");
 }

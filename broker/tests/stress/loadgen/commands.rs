@@ -134,6 +134,39 @@ fn produced_records_are_consumed_and_verified() {
 }
 
 #[test]
+fn groups_consume_each_record_once_and_resume_from_their_commits() {
+    let (loadgen, broker) = (Loadgen::new(), Broker::spawn(&[]));
+    let produce = "produce --topics 2 --partitions 5 --producers 3 --records 6000 --size 50 --end-to-end";
+    let consume = "consume --topics 2 --group g --groups 2 --consumers 3 --threads 2 --end-to-end";
+    for _ in 0..2 {
+        assert_eq!(loadgen.run(&broker, produce).count("producers"), 6);
+        let consumed = loadgen.run(&broker, consume);
+        assert_eq!((consumed.count("records"), consumed.latencies("end_to_end")), (12_000, 12_000));
+        assert_eq!(consumed.count("consumers"), 12);
+    }
+}
+
+#[test]
+fn openmessaging_workload_warms_up_and_drains_its_backlog() {
+    let (loadgen, broker) = (Loadgen::new(), Broker::spawn(&[]));
+    // Each of the two groups falls behind by 2,622 records.
+    let workload = "topics: 2\npartitionsPerTopic: 2\nmessageSize: 1024\nuseRandomizedPayloads: true\n\
+                    randomizedPayloadPoolSize: 10\nsubscriptionsPerTopic: 2\nconsumerPerSubscription: 1\n\
+                    producersPerTopic: 2\nproducerRate: 2000\nconsumerBacklogSizeGB: 0.005\ntestDurationMinutes: 5\n";
+    loadgen.write("w.yaml", workload);
+    let run = loadgen.run(&broker, "scenario w.yaml --warmup 1 --set seconds=0.5");
+    let (consumers, producers) = (&run.file["parts"][0], &run.file["parts"][1]);
+    let lags = consumers["intervals"].as_array().unwrap().iter().map(|interval| interval["lag"].as_u64());
+    assert!(
+        lags.max().flatten() > Some(1000) && consumers["results"]["backlog_drain_s"].is_number(),
+        "{consumers}"
+    );
+    assert!(consumers["results"]["end_to_end_max_ms"].as_f64() > Some(1000.0), "{consumers}");
+    assert!(run.count_of(1, "warmup_records") > 0 && run.count_of(1, "records") > 1000, "{producers}");
+    assert_eq!(producers["latencies"][0]["count"], run.file["totals"]["produced_records"]);
+}
+
+#[test]
 fn scenario_parts_see_data_of_earlier_parts() {
     let (loadgen, broker) = (Loadgen::new(), Broker::spawn(&[]));
     let scenario = "name = \"small\"\n[defaults]\ntopic = \"s\"\npartitions = 3\nsize = 200\n\
