@@ -25,7 +25,7 @@ pub(crate) fn run(command: &Command, context: &Context) -> Result<Report, Client
             return Ok(topics.clone());
         }
         let topics = team.first_then_others("topics", link, || TopicSet::prepare(command, &link.stop))?;
-        team.meet("start", link);
+        team.meet(link);
         topics.ok_or_else(|| ClientError::Usage(format!("{} has no topics", command.name())))
     };
     match command {

@@ -1,7 +1,7 @@
 //! Detects that a load thread, rather than the broker, limits a run.
 //!
 //! A thread is *saturated* if it hardly ever sleeps, whether it runs or waits for a CPU. It is *late* if it wakes up
-//! long after a record was due. A slow broker causes neither.
+//! long after a timer, such as that of the next record. A slow broker causes neither.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -253,7 +253,13 @@ impl Tally {
             while next <= now {
                 next = next + self.link.interval;
             }
-            reactor::sleep_until(next.min(now + STOP_POLL_INTERVAL)).await;
+            let deadline = next.min(now + STOP_POLL_INTERVAL);
+            // Until its first request, the thread is being set up, which delays no record.
+            let has_load = self.total.borrow().requests + self.window.borrow().requests > 0;
+            reactor::sleep_until(deadline).await;
+            if has_load {
+                self.strain.borrow_mut().woke(deadline, reactor::now());
+            }
             if self.link.stop.is_set() && !stop_notified {
                 stop_notified = true;
                 self.stop.notify_all();
@@ -277,6 +283,11 @@ impl Tally {
         self.strain.borrow_mut().take();
         self.opened.set(now);
         self.counting_since.set(Some(now));
+    }
+
+    /// Returns when the run's load started.
+    pub(crate) fn load_started(&self) -> Instant {
+        self.link.started
     }
 
     /// Returns whether the warm-up is over.

@@ -11,13 +11,16 @@ use std::time::Duration;
 
 use reactor::Instant;
 
-use crate::tally::{RecorderLink, StopFlag};
+use crate::tally::{RecorderLink, StopFlag, Tally};
 
 /// How often counters are replicated, and polled by those who wait for them.
 pub(crate) const COUNTER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The time that the news of a common start gets to reach all workers.
 pub(crate) const START_MARGIN: Duration = Duration::from_millis(200);
+
+const WORKERS_READY: &str = "workers ready";
+const PRODUCERS_READY: &str = "producers ready";
 
 /// One worker's counters.
 pub(crate) type Counters = BTreeMap<String, u64>;
@@ -65,15 +68,28 @@ impl Team {
         }
     }
 
-    /// Blocks until every worker has called this with the same name, and returns on all of them at one moment.
-    pub(crate) fn meet(&self, name: &str, link: &RecorderLink) {
+    /// Blocks until every worker has called this, and returns on all of them at one moment.
+    pub(crate) fn meet(&self, link: &RecorderLink) {
         if self.size > 1 {
-            let time = format!("{name} at");
-            self.add(&time, reactor::now().since(link.started).as_nanos() as u64);
-            self.add(name, 1);
-            self.wait_for(name, self.size, &link.stop);
-            thread::sleep((self.latest(&time, link) + START_MARGIN).since(reactor::now()));
+            self.arrive(WORKERS_READY, 1, link.started);
+            self.wait_for(WORKERS_READY, self.size, &link.stop);
+            link.block_until(self.departure(WORKERS_READY, link.started));
         }
+    }
+
+    /// Reports that `ready` of `all` producers are set up, and waits for the rest if there are other workers.
+    /// Returns the moment at which they all start.
+    pub(crate) async fn start_producers(&self, ready: usize, all: usize, tally: &Tally) -> Instant {
+        if self.size == 1 {
+            return reactor::now();
+        }
+        self.arrive(PRODUCERS_READY, ready, tally.load_started());
+        while self.total(PRODUCERS_READY) < all as u64 && !tally.is_stopping() {
+            reactor::sleep(COUNTER_POLL_INTERVAL).await;
+        }
+        let start = self.departure(PRODUCERS_READY, tally.load_started());
+        tally.sleep_until(start).await;
+        start.min(reactor::now())
     }
 
     /// Runs `step` on the first worker, and then on the others. A step that creates missing topics thus creates
@@ -102,9 +118,17 @@ impl Team {
         }
     }
 
-    /// Returns the latest of the workers' times in a counter of nanoseconds since the start of the run.
-    fn latest(&self, name: &str, link: &RecorderLink) -> Instant {
-        link.started + Duration::from_nanos(self.values(name).into_iter().max().unwrap_or(0))
+    /// Adds to a counter, and notes the time since `started`, which is the same moment on all workers.
+    fn arrive(&self, name: &str, amount: usize, started: Instant) {
+        let own = &mut self.lock()[self.index];
+        own.insert(self.key(&format!("{name} at")), started.elapsed().as_nanos() as u64);
+        *own.entry(self.key(name)).or_default() += amount as u64;
+    }
+
+    /// Returns the common start that follows the last arrival.
+    fn departure(&self, name: &str, started: Instant) -> Instant {
+        let last_ns = self.values(&format!("{name} at")).into_iter().max().unwrap_or(0);
+        started + Duration::from_nanos(last_ns) + START_MARGIN
     }
 
     fn values(&self, name: &str) -> Vec<u64> {

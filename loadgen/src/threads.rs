@@ -124,8 +124,13 @@ where
     let spawn = |(index, assignment): (usize, Input)| {
         let (work, link) = (work.clone(), link.clone());
         let thread_main = move || async move {
+            let stop = link.stop.clone();
             let tally = Tally::start(link);
             let result = work(assignment, tally.clone()).await;
+            if result.is_err() {
+                // The other threads may be waiting for this one.
+                stop.set();
+            }
             let window = tally.finish();
             result.map(|result| (result, window))
         };

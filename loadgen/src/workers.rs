@@ -60,7 +60,6 @@ pub(crate) struct WorkerRecord {
     pub(crate) usage: Option<UsageRecord>,
     saturated_s: f64,
     late_s: f64,
-    start_delay_ms: Option<f64>,
     clock_offset_ms: f64,
     pub(crate) clock_error_ms: Option<f64>,
     /// Why the worker delivered no results.
@@ -371,7 +370,6 @@ impl Worker {
             usage: results.and_then(|results| results.usage.clone()),
             saturated_s: self.strain.saturated_s(),
             late_s: self.strain.late_s(),
-            start_delay_ms: results.map(|results| results.start_delay.as_secs_f64() * 1e3),
             clock_offset_ms: self.correction_ns() as f64 / 1e6,
             clock_error_ms: self
                 .first_offset

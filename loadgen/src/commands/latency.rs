@@ -27,6 +27,7 @@ use crate::report::{Latency, Report, WorkTotals};
 use crate::send_stats::SendStats;
 use crate::sender::{Completion, SendSettings, SenderMetrics};
 use crate::tally::{Goal, Tally};
+use crate::team::Team;
 use crate::threads::{self, Sharing, ThreadAssignment};
 use crate::topic_set::TopicSet;
 
@@ -44,6 +45,7 @@ struct Plan {
     pattern: Option<ArrivalPattern>,
     goal: Goal,
     seed: u64,
+    team: Team,
 }
 
 /// The totals of one thread.
@@ -77,6 +79,7 @@ pub(super) fn run(args: &LatencyArgs, topics: &TopicSet, context: &Context) -> R
         goal: args.write.goal(pattern.as_ref()),
         pattern,
         seed: context.seed,
+        team: context.team.clone(),
     };
     let from = if plan.pattern.is_some() { "intended time" } else { "sending" };
     if plan.pattern.is_none() {
@@ -136,10 +139,10 @@ async fn run_worker(
     }
     let metrics = SenderMetrics { tally: tally.clone(), latency: PRODUCE, completion: Completion::Consumed };
     let producer = Producer::open(&cluster, &assignment, plan.send, plan.guarantee.clone(), metrics).await?;
-    let stop = StopCondition::for_thread(tally.with_warmup(plan.goal), &assignment);
     let mut source =
         RecordSource::new(plan.shape.clone(), plan.seed, assignment.index_and_count(), STAMP_BYTES);
-    let started = reactor::now();
+    let started = plan.team.start_producers(1, assignment.threads, &tally).await;
+    let stop = StopCondition::for_thread(tally.with_warmup(plan.goal), &assignment);
     let write = |producer: &Producer, number: u64, intended: Instant| {
         let key = source.advance();
         stamp(source.value_mut(), progress.run_id, intended);

@@ -22,6 +22,7 @@ use crate::report::{Latency, Report, WorkTotals};
 use crate::send_stats::SendStats;
 use crate::sender::{Completion, SendSettings, SenderMetrics};
 use crate::tally::{Goal, Tally, Window};
+use crate::team::Team;
 use crate::threads::{self, Sharing, ThreadAssignment};
 use crate::topic_set::TopicSet;
 use crate::transaction::{ABORT, COMMIT};
@@ -43,6 +44,7 @@ struct Plan {
     /// The clock with which values are stamped, if they are.
     clock: Option<WallClock>,
     seed: u64,
+    team: Team,
 }
 
 pub(super) fn run(args: &ProduceArgs, topics: &TopicSet, context: &Context) -> Result<Report, ClientError> {
@@ -71,6 +73,7 @@ pub(super) fn run(args: &ProduceArgs, topics: &TopicSet, context: &Context) -> R
         sharing,
         clock: args.end_to_end.then_some(context.clock),
         seed: context.seed,
+        team: context.team.clone(),
     };
     let (acks, goal) = (plan.settings.acks, plan.goal);
     let from = match (&plan.pattern, plan.shape.keys) {
@@ -192,9 +195,9 @@ async fn run_thread(
         producer.limit_backlog(THREAD_UNACKNOWLEDGED_BYTES_MAX / clients.len());
         producers.push(producer);
     }
+    let started = plan.team.start_producers(clients.len(), first.threads, &tally).await;
     plan.goal = tally.with_warmup(plan.goal);
-    let generator =
-        Rc::new(Generator { plan, source: RefCell::new(source), templates, started: reactor::now() });
+    let generator = Rc::new(Generator { plan, source: RefCell::new(source), templates, started });
     let spawn = |(client, producer)| {
         reactor::spawn(Priority::Latency, "produce", generator.clone().produce(client, producer))
     };

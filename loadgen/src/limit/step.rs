@@ -27,6 +27,13 @@ pub(super) enum Verdict {
     Failed,
 }
 
+impl Verdict {
+    /// Returns whether the step ran to its end without measuring the broker reliably.
+    pub(super) fn is_inconclusive(self) -> bool {
+        matches!(self, Self::Client | Self::Unsettled)
+    }
+}
+
 /// A finished step.
 #[derive(Debug, Serialize)]
 pub(super) struct Step {
@@ -38,6 +45,9 @@ pub(super) struct Step {
     pub(super) verdict: Verdict,
     /// The reason for the verdict, as a clause.
     pub(super) description: String,
+    /// Whether the load was sustained within the target, whatever the verdict.
+    #[serde(skip)]
+    pub(super) met_target: bool,
     #[serde(skip)]
     pub(super) is_known_settled: bool,
 }
@@ -74,7 +84,7 @@ impl StepRun {
         let (verdict, description) = match self.verdict(slowest, target_ms) {
             // A slow client only adds latency, so it casts no doubt on a step that kept the target.
             (Verdict::Missed | Verdict::Unsettled, _) if !self.warnings.is_empty() => {
-                (Verdict::Client, format!("loadgen limited the step: {}", self.warnings.join("; ")))
+                (Verdict::Client, self.warnings.join("; "))
             }
             found => found,
         };
@@ -84,6 +94,8 @@ impl StepRun {
             p99_ms: slowest.map(|slowest| slowest.p99_ms),
             verdict,
             description,
+            met_target: slowest.is_some_and(|slowest| slowest.p99_ms <= target_ms)
+                && self.parts.iter().all(|part| part.overload().is_none()),
             is_known_settled: self.settled.is_some(),
         }
     }

@@ -74,8 +74,6 @@ pub(super) struct WorkerResults {
     /// The report of each part, or `None` if the part ran on another worker.
     pub(super) reports: Vec<Option<Report>>,
     pub(super) usage: Option<UsageRecord>,
-    /// How long after the agreed moment the load started.
-    pub(super) start_delay: Duration,
 }
 
 /// Returns the line with which a worker starts. The coordinator requires the same as its own.

@@ -102,14 +102,9 @@ fn run(
     let team = team.clone();
     let forwarder = thread::spawn(move || forward(&messages, &team, timing));
     thread::sleep(timing.clock.at.since(reactor::now()));
-    let start_delay = timing.clock.at.elapsed();
     let reports = load.run(timing, false, None, recorder);
     let usage = forwarder.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-    Ok(WorkerResults {
-        reports: reports?,
-        usage: usage.map_err(|cause| failed("cannot respond", cause))?,
-        start_delay,
-    })
+    Ok(WorkerResults { reports: reports?, usage: usage.map_err(|cause| failed("cannot respond", cause))? })
 }
 
 /// Sends the statistics and the counters until the load ends. Returns this process's usage after the warm-up.

@@ -44,9 +44,14 @@ impl Fixture {
 
     fn spawn_endless(&self) -> Child {
         let child = self.spawn(ENDLESS, SHELL);
-        retry(LONG_TIMEOUT, || (self.broker.response_count(ApiKey::Produce) > 60).then_some(()).ok_or(()))
-            .unwrap();
+        self.wait_for_requests(60);
         child
+    }
+
+    fn wait_for_requests(&self, more: u64) {
+        let count = || self.broker.response_count(ApiKey::Produce);
+        let goal = count() + more;
+        retry(LONG_TIMEOUT, || (count() > goal).then_some(()).ok_or(())).unwrap();
     }
 
     fn pid(&self, worker: &str) -> String {
@@ -137,6 +142,8 @@ fn dead_worker_fails_the_run_and_paused_one_marks_it() {
     signal("-STOP", &fixture.pid("a"));
     std::thread::sleep(Duration::from_millis(500));
     signal("-CONT", &fixture.pid("a"));
+    // Lets the worker notice the pause before the run stops.
+    fixture.wait_for_requests(30);
     signal("-KILL", &fixture.pid("b"));
     let (code, text) = finish(child);
     assert!(code == Some(1) && text.contains("worker b was lost"), "{text}");
