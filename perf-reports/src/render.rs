@@ -3,6 +3,7 @@
 mod charts;
 mod searches;
 mod summary;
+mod workers;
 
 use std::collections::BTreeMap;
 
@@ -51,6 +52,7 @@ pub(crate) fn document(title: Option<&str>, runs: &[Run], target_ms: Option<f64>
     blocks.extend(charts(&curves, &sides, target_ms.or_else(|| searches::target_ms(&searches))));
     blocks.extend(searches.iter().flat_map(searches::Search::steps));
     blocks.extend([Block::Heading("Runs".to_owned()), Block::Table(runs_table(runs))]);
+    blocks.extend(workers::blocks(runs));
     blocks.push(Block::Heading("Metrics".to_owned()));
     blocks.push(Block::Table(metrics_table(runs)));
     blocks.push(Block::Heading("Workloads and commands".to_owned()));
@@ -243,6 +245,21 @@ mod tests {
         let page = document(None, &[run_from_json("a", &failed)]).html();
         assert!(page.contains("2 records &lt;lost&gt;") && page.contains("stalls are under-counted"));
         assert!(page.contains("--rate 0 &lt;&amp;&gt;"), "the command line must be escaped");
+    }
+
+    #[test]
+    fn report_shows_each_worker_and_how_it_limited_the_run() {
+        let mut run = run_json(RunParams::default());
+        run["warnings"] = json!(["worker <a> fell behind"]);
+        run["workers"] = json!([
+            {"name": "<a>", "host": {"cores": 4}, "usage": {"cpu_s": 2.5}, "clock_error_ms": 0.25, "warning": "late"},
+            {"name": "b", "host": {"cores": 8}, "usage": null, "lost": "silent"},
+        ]);
+        let page = document(None, &[run_from_json("a", &run)], None).html();
+        let rows = ["2.50</td><td>0.250</td><td>bottleneck", "unknown</td><td>unknown</td><td>lost"];
+        for text in rows.into_iter().chain(["In a, worker &lt;a&gt; fell behind."]) {
+            assert!(page.contains(text), "{text}");
+        }
     }
 
     #[test]

@@ -54,6 +54,8 @@ pub(crate) struct Run {
     #[serde(default)]
     pub(crate) faults: Vec<String>,
     #[serde(default)]
+    pub(crate) workers: Vec<Worker>,
+    #[serde(default)]
     pub(crate) notes: BTreeMap<String, String>,
     /// The ways in which loadgen itself limited the run.
     #[serde(default, rename = "warnings")]
@@ -105,6 +107,17 @@ pub(crate) struct Host {
     pub(crate) cores: u64,
     #[serde(default)]
     pub(crate) memory_bytes: u64,
+}
+
+/// A host that generated a share of the load.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Worker {
+    pub(crate) name: String,
+    pub(crate) host: Host,
+    pub(crate) usage: Option<ProcessUsage>,
+    pub(crate) clock_error_ms: Option<f64>,
+    pub(crate) warning: Option<String>,
+    pub(crate) lost: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
