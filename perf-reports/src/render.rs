@@ -255,7 +255,7 @@ mod tests {
             {"name": "<a>", "host": {"cores": 4}, "usage": {"cpu_s": 2.5}, "clock_error_ms": 0.25, "warning": "late"},
             {"name": "b", "host": {"cores": 8}, "usage": null, "lost": "silent"},
         ]);
-        let page = document(None, &[run_from_json("a", &run)], None).html();
+        let page = document(None, &[run_from_json("a", &run)]).html();
         let rows = ["2.50</td><td>0.250</td><td>bottleneck", "unknown</td><td>unknown</td><td>lost"];
         for text in rows.into_iter().chain(["In a, worker &lt;a&gt; fell behind."]) {
             assert!(page.contains(text), "{text}");

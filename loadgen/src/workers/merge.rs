@@ -71,6 +71,6 @@ mod tests {
     fn rates_and_percentiles_are_those_of_all_records() {
         let merged = merge(vec![received(980, 2.0, 1), received(20, 4.0, 2)]);
         let names = ["partitions", "records", "seconds", "records_per_s", "latency_p90_ms", "latency_p99_ms"];
-        assert_eq!(names.map(|name| merged.number(name).unwrap()), [6.0, 1000.0, 4.0, 250.0, 1.0, 2.0]);
+        assert_eq!(names.map(|name| merged.number(name)), [6.0, 1000.0, 4.0, 250.0, 1.0, 2.0].map(Some));
     }
 }

@@ -107,13 +107,15 @@ class MergedResults(unittest.TestCase):
             self.assertTrue(all(worker["records"]), "every worker should produce and consume")
             offset_ms = WORKERS[worker["name"]] * 1000
             self.assertLessEqual(abs(worker["clock_offset_ms"] - offset_ms), worker["clock_error_ms"])
-        self.assertIn("clock", run.page())
+        self.assertIn("clock error", run.page())
 
     def check_counts(self, file: Any, address: str) -> None:
         """Compares the counts with the offsets that librdkafka reads."""
         admin = AdminClient({"bootstrap.servers": address})
         topics = [topic for topic in admin.list_topics(timeout=30).topics.values() if topic.topic.startswith("loadgen")]
-        ends = {TopicPartition(topic.topic, number): OffsetSpec.latest() for topic in topics for number in topic.partitions}
+        ends = {
+            TopicPartition(topic.topic, number): OffsetSpec.latest() for topic in topics for number in topic.partitions
+        }
         offsets = {"producers": sum(end.result().offset for end in admin.list_offsets(ends).values()), "consumers": 0}
         for group in admin.list_consumer_groups().result().valid:
             (committed,) = admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(group.group_id)]).values()
@@ -151,6 +153,7 @@ class Faults(unittest.TestCase):
 
     def start(self, *options: str) -> Run:
         run = Run(self.node.address, "produce", "--partitions=3", *options)
+        self.addCleanup(run.process.wait)
         self.addCleanup(run.process.kill)
         eventually(lambda: all(map(pids, WORKERS)), "the workers")
         time.sleep(2)
