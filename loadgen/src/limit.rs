@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use self::search::Search;
 use self::step::StepRun;
-use crate::args::{Command, Invocation, LimitArgs, OutputArgs};
+use crate::args::{Command, Invocation, LimitArgs, OutputArgs, WriteArgs};
 use crate::client::{ClientError, Cluster};
 use crate::part::Part;
 use crate::run::Outcome;
@@ -39,7 +39,7 @@ pub(crate) fn run(
         return Ok(Outcome::empty());
     }
     create_empty_directory(&args.out)?;
-    let mut scenario_line = as_scenario(command_line);
+    let mut scenario_line = as_scenario(command_line)?;
     scenario_line.extend(output.warmup.is_none().then(|| format!("--warmup={warmup_s}")));
     let started_ms = reactor::wall_clock_ms() as u64;
     let mut search = Search::default();
@@ -109,7 +109,7 @@ fn check(args: &LimitArgs, output: &OutputArgs) -> Result<f64, ClientError> {
     }
 }
 
-fn write_args(command: &Command) -> Option<&crate::args::WriteArgs> {
+fn write_args(command: &Command) -> Option<&WriteArgs> {
     match command {
         Command::Produce(args) => Some(&args.write),
         Command::Latency(args) => Some(&args.write),
@@ -131,7 +131,7 @@ fn create_empty_directory(path: &Path) -> Result<(), ClientError> {
 }
 
 /// Returns the command line of `loadgen scenario` with the same file and options.
-fn as_scenario(command_line: &[String]) -> Vec<String> {
+fn as_scenario(command_line: &[String]) -> Result<Vec<String>, ClientError> {
     let mut kept = Vec::new();
     let mut words = command_line.iter();
     while let Some(word) = words.next() {
@@ -145,7 +145,9 @@ fn as_scenario(command_line: &[String]) -> Vec<String> {
     let candidates = (1..kept.len()).filter(|index| kept[*index] == "limit");
     let mut replaced =
         candidates.map(|index| [&kept[..index], &["scenario".to_owned()], &kept[index + 1..]].concat());
-    replaced.find(|line| Invocation::parse(line).is_ok()).expect("limit has all options of scenario")
+    replaced
+        .find(|line| Invocation::parse(line).is_ok())
+        .ok_or_else(|| ClientError::Usage("cannot derive the command line of a step".to_owned()))
 }
 
 /// Runs one step, deletes its topics, and returns the text of its run file.
@@ -238,7 +240,10 @@ mod tests {
     fn step_has_all_options_except_those_of_the_search() {
         let line =
             words("loadgen --json limit limit --out limit a.toml --p99-ms=5 --set rate=9 --steps 3 -s b:1");
-        assert_eq!(as_scenario(&line), words("loadgen --json limit scenario a.toml --set rate=9 -s b:1"));
+        assert_eq!(
+            as_scenario(&line).unwrap(),
+            words("loadgen --json limit scenario a.toml --set rate=9 -s b:1")
+        );
     }
 
     #[test]

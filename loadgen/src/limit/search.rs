@@ -3,6 +3,8 @@
 //! The load doubles or halves until one step has kept the target and another has not. The search then bisects
 //! between the two.
 
+use std::cmp::Ordering;
+
 use super::step::{Step, Verdict};
 use crate::summary::number;
 
@@ -22,14 +24,17 @@ impl Search {
         if last.verdict == Verdict::Failed {
             return None;
         }
-        // A step that had not settled gets a second try, on a broker that is warmer by then.
-        if last.verdict == Verdict::Unsettled && self.tries(last).count() == 1 {
+        // An inconclusive step still shows the direction, but is tried again before the search relies on it.
+        let needs_retry = |step: &Step| step.verdict.is_inconclusive() && self.tries(step).count() == 1;
+        if !last.met_target && needs_retry(last) {
             return Some(last.scale);
         }
-        match (self.highest_kept(), self.lowest_not_kept()) {
-            (Some(low), Some(high)) => {
-                (high.scale > low.scale * PRECISION).then(|| (low.scale * high.scale).sqrt())
+        let low = self.last_tries().filter(|step| step.met_target).max_by(by_scale);
+        match (low, self.lowest_above(low)) {
+            (Some(low), Some(high)) if high.scale > low.scale * PRECISION => {
+                Some((low.scale * high.scale).sqrt())
             }
+            (Some(low), Some(_)) => needs_retry(low).then_some(low.scale),
             (Some(low), None) => Some(low.scale * 2.0),
             (None, high) => high.map(|high| high.scale / 2.0),
         }
@@ -41,17 +46,21 @@ impl Search {
         self.highest_kept().filter(|_| is_bounded).map(|step| step.rate)
     }
 
-    pub(super) fn highest_kept(&self) -> Option<&Step> {
-        let kept = self.steps.iter().filter(|step| step.verdict == Verdict::Kept);
-        kept.max_by(|one, other| one.scale.total_cmp(&other.scale))
+    fn highest_kept(&self) -> Option<&Step> {
+        self.steps.iter().filter(|step| step.verdict == Verdict::Kept).max_by(by_scale)
     }
 
-    /// Ignores a step that was tried again.
+    /// Returns the step above the highest that kept the target.
     fn lowest_not_kept(&self) -> Option<&Step> {
-        let last_tries = self.steps.iter().filter_map(|step| self.tries(step).last());
-        last_tries
-            .filter(|step| step.verdict != Verdict::Kept)
-            .min_by(|one, other| one.scale.total_cmp(&other.scale))
+        self.lowest_above(self.highest_kept())
+    }
+
+    fn lowest_above(&self, low: Option<&Step>) -> Option<&Step> {
+        self.last_tries().filter(|step| low.is_none_or(|low| step.scale > low.scale)).min_by(by_scale)
+    }
+
+    fn last_tries(&self) -> impl Iterator<Item = &Step> {
+        self.steps.iter().filter_map(|step| self.tries(step).last())
     }
 
     fn tries(&self, step: &Step) -> impl Iterator<Item = &Step> {
@@ -92,6 +101,11 @@ impl Search {
     }
 }
 
+#[allow(clippy::trivially_copy_pass_by_ref, reason = "signature required by `max_by`")]
+fn by_scale(one: &&Step, other: &&Step) -> Ordering {
+    one.scale.total_cmp(&other.scale)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -109,6 +123,7 @@ mod tests {
                 p99_ms: None,
                 verdict,
                 description,
+                met_target: verdict == Verdict::Kept,
                 is_known_settled: true,
             });
         }
@@ -145,6 +160,14 @@ mod tests {
         let search =
             search(|rate, earlier| if earlier == 0 { Verdict::Unsettled } else { warm(rate, earlier) });
         assert!(search.limit().unwrap() > 2850.0);
+    }
+
+    #[test]
+    fn inconclusive_step_that_met_the_target_does_not_end_the_ascent() {
+        let mut search = search(|_, _| Verdict::Client);
+        search.steps.truncate(1);
+        search.steps[0].met_target = true;
+        assert_eq!((search.next_scale(), search.limit()), (Some(2.0), None));
     }
 
     #[test]
