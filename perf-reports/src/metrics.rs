@@ -34,12 +34,27 @@ pub(crate) struct Metric {
 const REQUEST_SIZE_FACTOR_MAX: f64 = 1.1;
 
 impl Metric {
-    fn new(name: String, value: f64, better: Better, part: Option<&Part>) -> Self {
-        let is_prescribed = name.ends_with("_per_s") && part.is_some_and(Part::kept_its_rate);
+    fn new(name: String, value: f64, better: Better, part: Option<(&Run, &Part)>) -> Self {
+        let is_prescribed =
+            name.ends_with("_per_s") && part.is_some_and(|(run, part)| has_prescribed_rate(run, part));
+        let part = part.map(|(_, part)| part);
         let request_size = |part: &Part| Some(part.result("records")? / part.result("requests")?);
         let records_per_request = part.filter(|_| name.ends_with("_per_request")).and_then(request_size);
         Self { name, value, better, is_prescribed, records_per_request }
     }
+}
+
+/// Returns whether a part kept a fixed rate, or consumed at the tail of producers that did.
+fn has_prescribed_rate(run: &Run, part: &Part) -> bool {
+    if part.kept_its_rate() {
+        return true;
+    }
+    let setting = |name| part.settings.get(name).filter(|value| !value.is_null());
+    let starts_at_end = setting("from").is_some_and(|from| from == "end" || from == "latest");
+    // A lag of less than a second.
+    let kept_up = part.result("lag").zip(part.result("records_per_s")).is_some_and(|(lag, rate)| lag < rate);
+    let mut producers = run.parts.iter().filter(|part| part.result("value_bytes").is_some());
+    starts_at_end && kept_up && setting("backlog_records").is_none() && producers.all(Part::kept_its_rate)
 }
 
 /// Returns the direction in which to judge one metric of several runs. There is none for a rate that all of them
@@ -105,7 +120,7 @@ pub(crate) fn extract(run: &Run) -> Vec<Metric> {
             // Where records are the work, more requests only mean smaller batches.
             let counts_batches = name == "requests_per_s" && part.result("records_per_s").is_some();
             let better = if counts_batches { Better::Neither } else { better };
-            let metric = Metric::new(format!("{prefix}{name}"), value, better, Some(part));
+            let metric = Metric::new(format!("{prefix}{name}"), value, better, Some((run, part)));
             found.insert(sort_key(part_index, rank, name), metric);
         }
     }
@@ -245,6 +260,22 @@ mod tests {
         two["parts"].as_array_mut().unwrap().remove(0);
         let reading_only = extract(&run_from_json("a", &two));
         assert!((find(&reading_only, CPU).unwrap() - 0.5).abs() < 1e-9, "unless nothing was produced");
+    }
+
+    #[test]
+    fn rate_of_a_consumer_is_judged_unless_a_producer_sets_it() {
+        let direction_of = |from: &str, lag: u64| {
+            let mut run = run_json(RunParams::default());
+            run["parts"][0]["results"]["records_due"] = json!(4000);
+            let results = json!({"records_per_s": 2000, "lag": lag});
+            let reader = json!({"name": "reader", "settings": {"from": from}, "results": results});
+            run["parts"].as_array_mut().unwrap().push(reader);
+            let metrics = [extract(&run_from_json("a", &run))];
+            let rates = of_runs(&metrics, "reader/records_per_s");
+            direction(&rates, &rates)
+        };
+        assert_eq!(direction_of("end", 10), Better::Neither);
+        assert_eq!([direction_of("end", 3000), direction_of("beginning", 10)], [Better::Higher; 2]);
     }
 
     #[test]

@@ -2,7 +2,6 @@
 
 import functools
 from collections.abc import Iterator
-from typing import Any
 
 from testkit import artemis, packages
 from testkit.servers import ONLY_WARNINGS
@@ -92,7 +91,7 @@ class Artemis(JmsPeer):
         if not self.broker.is_ready():
             raise OSError("not active yet")
 
-    def warm_ups(self, workloads: object) -> Any:
+    def warm_ups(self, workloads: object) -> Iterator[Load]:
         return until_compiled(self.pids(), lambda: JmsPeer.warm_ups(self, workloads))
 
 

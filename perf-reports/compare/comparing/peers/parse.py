@@ -39,6 +39,8 @@ def loadgen(text, size):
         raise ParseError(f"{results['records']} of {due} records were acknowledged")
     metrics = throughput(results["records"], results["seconds"], size)
     metrics["requests"] = results["requests"]
+    if due:
+        metrics["records_due"] = due
     for latency in run["parts"][0]["latencies"]:
         if latency["name"] in ("latency", "end_to_end"):
             name = latency["name"]
