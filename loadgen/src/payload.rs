@@ -118,6 +118,11 @@ impl PayloadPool {
         &self.bytes[range]
     }
 
+    /// Returns the bytes of a stamp at `position`.
+    pub(crate) fn stamp_at(&mut self, position: usize) -> &mut [u8] {
+        &mut self.bytes[position..position + STAMP_BYTES]
+    }
+
     /// Replaces the contents of `value` with the next `len` bytes of the pool.
     pub(crate) fn fill(&mut self, value: &mut Vec<u8>, len: usize) {
         value.clear();

@@ -11,7 +11,7 @@ use wire::kafka::batch_builder::NewRecord;
 
 use crate::distributions::{HeaderShape, KeyDistribution, KeySampler, SizeDistribution};
 use crate::limits::{HEADER_BYTES_MAX, HEADERS_MAX};
-use crate::payload::{PayloadPool, Repetition};
+use crate::payload::{PayloadPool, Repetition, STAMP_BYTES};
 use crate::random::{Rng, mix};
 
 /// The distributions from which records are generated.
@@ -62,6 +62,8 @@ pub(crate) struct RecordSource {
     rng: Rng,
     /// The current value's range in the pool, or `None` if it was copied into `value`.
     pool_range: Option<Range<usize>>,
+    /// The position and the former content of the current value's stamp in the pool.
+    stamped: Option<(usize, [u8; STAMP_BYTES])>,
     value: Vec<u8>,
     key: [u8; KEY_BYTES],
 }
@@ -82,6 +84,7 @@ impl RecordSource {
             pool,
             rng,
             pool_range: None,
+            stamped: None,
             value: Vec::new(),
             key: *b"key-000000000000",
         };
@@ -91,6 +94,9 @@ impl RecordSource {
 
     /// Generates the next record. If it has a key, returns the key's hash, which determines the partition.
     pub(crate) fn advance(&mut self) -> Option<u64> {
+        if let Some((position, former)) = self.stamped.take() {
+            self.pool.stamp_at(position).copy_from_slice(&former);
+        }
         let size = self.shape.sizes.sample(&mut self.rng, self.min_value_bytes);
         self.pool_range = self.pool.next_range(size);
         if self.pool_range.is_none() {
@@ -114,6 +120,14 @@ impl RecordSource {
             self.value.extend_from_slice(self.pool.get(pool_range));
         }
         &mut self.value
+    }
+
+    /// Returns the first [`STAMP_BYTES`] of the current value for the caller to modify, without copying the rest.
+    pub(crate) fn stamp_mut(&mut self) -> &mut [u8] {
+        let Some(range) = &self.pool_range else { return &mut self.value[..STAMP_BYTES] };
+        let stamp = self.pool.stamp_at(range.start);
+        self.stamped.get_or_insert_with(|| (range.start, std::array::from_fn(|index| stamp[index])));
+        stamp
     }
 
     /// Returns the current record. The sender sets its timestamp.
@@ -185,6 +199,17 @@ mod tests {
         };
         assert_eq!(records(5), records(5));
         assert_ne!(records(5), records(6));
+    }
+
+    #[test]
+    fn stamp_does_not_stay_in_later_values() {
+        let repetition = Repetition::Constant(vec![1; 20].into());
+        let shape = RecordShape { sizes: SizeDistribution::Fixed(20), repetition, ..shape("none") };
+        let mut source = RecordSource::new(shape, 1, (0, 1), STAMP_BYTES);
+        source.stamp_mut().fill(2);
+        assert_eq!(source.record().value.unwrap(), [&[2; 16][..], &[1; 4]].concat());
+        source.advance();
+        assert_eq!(source.record().value.unwrap(), [1; 20]);
     }
 
     #[test]

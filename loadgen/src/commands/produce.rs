@@ -237,7 +237,7 @@ impl Generator {
             let mut source = self.source.borrow_mut();
             let key = source.advance();
             if let Some(clock) = plan.clock {
-                clock.stamp(source.value_mut(), intended);
+                clock.stamp(source.stamp_mut(), intended);
             }
             let record = source.record();
             let record_bytes = record.value.map_or(0, <[u8]>::len) + RECORD_OVERHEAD_BYTES;
