@@ -121,7 +121,7 @@ class MergedResults(unittest.TestCase):
             (committed,) = admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(group.group_id)]).values()
             offsets["consumers"] += sum(partition.offset for partition in committed.result().topic_partitions)
         for index, part in enumerate(file["parts"]):
-            records, warmup = part["results"]["records"], part["results"]["warmup_records"]
+            records, warmup = part["results"]["records"], part["results"].get("warmup_records", 0)
             print(f"{part['name']}: {records} + {warmup} in the warm-up; the broker has {offsets[part['name']]}")
             self.assertEqual(records + warmup, offsets[part["name"]])
             self.assertEqual(records, sum(interval["records"] for interval in part["intervals"]))
