@@ -9,10 +9,11 @@ use serde_json::{Value, json};
 use crate::args::{CheckArgs, Command, CompareArgs, PlanArgs, RenderArgs, ReportArgs};
 use crate::check::{self, Tolerances};
 use crate::compare::{self, Settings};
+use crate::document::{Block, Document};
 use crate::error::ReportError;
 use crate::limits::FILE_BYTES_MAX;
 use crate::paths::expand;
-use crate::plan::{self, PlanError, Profile, Requirements};
+use crate::plan::{self, Calibration, PlanError, Profile};
 use crate::render;
 use crate::report::Report;
 use crate::run::Run;
@@ -42,15 +43,15 @@ fn render(args: &RenderArgs) -> Result<Outcome, ReportError> {
     let mut runs = Run::read_all(&expand(&args.runs)?)?;
     render::sort(&mut runs);
     let document = render::document(args.title.as_deref(), &runs, args.p99);
-    if let Some(path) = &args.out {
-        write(path, &document.html())?;
-    }
-    if let Some(path) = &args.markdown {
-        write(path, &document.markdown())?;
-    }
+    write_pages(&document, args.out.as_deref(), args.markdown.as_deref())?;
     let summary = render::summary(&runs, args.p99) + "\n";
     emit(&summary, &render::json(&runs), args.json.then_some(Path::new(STDOUT_PATH)))?;
     Ok(Outcome::Passed)
+}
+
+fn write_pages(document: &Document, html: Option<&Path>, markdown: Option<&Path>) -> Result<(), ReportError> {
+    html.map_or(Ok(()), |path| write(path, &document.html()))?;
+    markdown.map_or(Ok(()), |path| write(path, &document.markdown()))
 }
 
 fn report(args: &ReportArgs) -> Result<Outcome, ReportError> {
@@ -77,16 +78,45 @@ fn updated_readme(report: &Report, dir: &Path, readme: &Path) -> Result<String, 
 
 fn compare(args: &CompareArgs) -> Result<Outcome, ReportError> {
     let pairs = if args.runs.is_empty() {
-        compare::pair_by_time(Run::read_all(&expand(&args.a)?)?, Run::read_all(&expand(&args.b)?)?)?
+        let (first, second) = (expand(&args.a)?, expand(&args.b)?);
+        let mut runs = Run::read_all(&[first.as_slice(), &second].concat())?;
+        if runs.iter().all(|run| run.limit.is_some()) {
+            return compare_searches(args, runs, first.len());
+        }
+        let second = runs.split_off(first.len());
+        compare::pair_by_time(runs, second)?
     } else {
         compare::pair_alternating(Run::read_all(&expand(&args.runs)?)?)?
     };
     let settings = Settings { first: args.name_a.clone(), second: args.name_b.clone(), noise: args.noise };
     let comparison = compare::compare(&pairs, settings)?;
     emit(&comparison.text(), &comparison.json(), args.json.as_deref())?;
-    if let Some(path) = &args.markdown {
-        write(path, &comparison.document().markdown())?;
+    write_pages(&comparison.document(&pairs), args.out.as_deref(), args.markdown.as_deref())?;
+    Ok(Outcome::Passed)
+}
+
+/// Renders searches under the names of their sides. Their steps have different rates, and so form no pairs.
+fn compare_searches(
+    args: &CompareArgs,
+    mut runs: Vec<Run>,
+    first_count: usize,
+) -> Result<Outcome, ReportError> {
+    let differences = runs[0].curve().differences(&runs[runs.len() - 1].curve());
+    for (index, run) in runs.iter_mut().enumerate() {
+        let name = if index < first_count { &args.name_a } else { &args.name_b };
+        run.notes.insert("broker".to_owned(), name.clone());
     }
+    let mut document =
+        render::document(Some(&format!("{} versus {}", args.name_b, args.name_a)), &runs, None);
+    let mut summary = render::summary(&runs, None) + "\n";
+    if !differences.is_empty() {
+        let example = &differences[0];
+        let warning = format!("The searches ran different workloads, for example in {example}.");
+        summary = format!("{summary}! {warning}\n");
+        document.blocks.insert(0, Block::Lead(warning));
+    }
+    emit(&summary, &render::json(&runs), args.json.as_deref())?;
+    write_pages(&document, args.out.as_deref(), args.markdown.as_deref())?;
     Ok(Outcome::Passed)
 }
 
@@ -105,72 +135,35 @@ fn check(args: &CheckArgs) -> Result<Outcome, ReportError> {
 }
 
 fn plan(args: &PlanArgs) -> Result<Outcome, ReportError> {
-    let profile = Profile::read(&args.profile)?;
-    let unusable = |reason: String| {
-        ReportError::invalid_input(format!("{} cannot be used: {reason}", args.profile.display()))
-    };
-    if args.validate {
-        let (model, validation) = plan::fit_and_validate(&profile).map_err(unusable)?;
-        if args.ingress.is_none() {
-            emit(&validation.text(&model), &validation.full_json(&model), args.json.as_deref())?;
+    let calibration = Calibration::new(Profile::read(&args.profile)?);
+    if let Some(paths) = &args.validate {
+        let runs = expand(paths)?.iter().map(|path| Profile::read(path)).collect::<Result<Vec<_>, _>>()?;
+        let checked = (!runs.is_empty()).then(|| calibration.check(runs));
+        let validation = checked.as_ref().unwrap_or(&calibration.validation);
+        if !args.requirements.has_load() {
+            emit(&validation.text(&calibration), &validation.full_json(&calibration), args.json.as_deref())?;
+            return Ok(Outcome::Passed);
         } else if args.json.as_deref() != Some(Path::new(STDOUT_PATH)) {
-            print(&validation.text(&model))?;
+            print(&validation.text(&calibration))?;
         }
     }
-    let Some(requirements) = requirements(args) else { return Ok(Outcome::Passed) };
-    match plan::compute_plan(&profile, &requirements) {
+    match plan::compute_plan(&calibration, &args.requirements) {
         Ok(plan) => {
             emit(&plan.text(), &plan.json(), args.json.as_deref())?;
             if let Some(path) = &args.out {
                 write(path, &plan.document().html())?;
             }
-            Ok(Outcome::Passed)
+            Ok(if plan.suffices { Outcome::Passed } else { Outcome::Failed })
         }
-        Err(PlanError::Profile(reason)) => Err(unusable(reason)),
+        Err(PlanError::Profile(reason)) => {
+            Err(ReportError::invalid_input(format!("{} cannot be used: {reason}", args.profile.display())))
+        }
         Err(PlanError::Input(message)) => Err(ReportError::invalid_input(message)),
         Err(PlanError::Infeasible(reason)) => {
             eprintln!("perf-reports: {reason}");
             Ok(Outcome::Failed)
         }
     }
-}
-
-/// Builds the planning requirements from the arguments. Returns `None` if only `--validate` was requested.
-pub(crate) fn requirements(args: &PlanArgs) -> Option<Requirements> {
-    Some(Requirements {
-        ingress_bytes_per_s: args.ingress?,
-        fan_out: args.fan_out.unwrap_or(if args.queue_groups > 0.0 { 0.0 } else { 1.0 }),
-        queue_groups: args.queue_groups,
-        tls: args.tls,
-        cold_share: args.cold / 100.0,
-        protocol: args.protocol,
-        record_bytes: args.record,
-        producers: args.producers,
-        in_flight: args.in_flight,
-        batch_bytes: args.batch,
-        linger_ms: args.linger,
-        keyed: args.keyed,
-        partitions: args.partitions,
-        consumers: args.consumers,
-        queues: args.queues,
-        sessions: args.sessions,
-        retention_s: args.retention?,
-        tiering: args.local_retention.map(|local_retention_s| plan::Tiering {
-            local_retention_s,
-            read_share: args.remote_reads.unwrap_or(0.0) / 100.0,
-        }),
-        replication: args.replication,
-        growth: args.growth / 100.0,
-        years: args.years,
-        node_cores: args.node_cores,
-        disk_bytes: args.disk,
-        disk_bytes_per_s: args.disk_speed,
-        disks_max: args.disks_max,
-        nic_bytes_per_s: args.nic,
-        round_trip_ms: args.round_trip,
-        load_max: args.load_max / 100.0,
-        spare_nodes: args.spare_nodes,
-    })
 }
 
 /// Prints the text or, if `json_to` is standard output, the JSON. If `json_to` is a file, writes the JSON
