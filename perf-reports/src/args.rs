@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 
-use crate::plan::Protocol;
+use crate::plan::Requirements;
 use crate::units;
 
 /// Builds reports, comparisons, regression checks and capacity plans from loadgen run files (`loadgen
@@ -51,7 +51,8 @@ pub(crate) enum Command {
     ///
     /// For each metric, shows both medians, the median, minimum and maximum of the paired ratios, and whether
     /// the difference is significant. Failed runs are rejected, and pairs with different workloads are
-    /// flagged.
+    /// flagged. There is no verdict if a run had not settled. The steps of two searches by `loadgen limit` are
+    /// drawn as two curves.
     Compare(CompareArgs),
     /// Check runs against a saved baseline of the same workload; exits with 1 if a metric regressed beyond
     /// its tolerance.
@@ -59,13 +60,13 @@ pub(crate) enum Command {
     /// The default tolerances are 10% for throughput, CPU and bytes written, 15% for peak memory, and 25% for
     /// p50 and p99 latency. If a workload has several runs, here or in the baseline, their median is used.
     Check(CheckArgs),
-    /// Estimate the hardware needed for a workload from a measured profile of a host and broker.
+    /// Estimate the hardware needed for a workload, from a loadgen run of a trial cluster or from a profile.
     ///
-    /// The profile contains only measurements; `perf-reports/PROFILE_FORMAT.md` describes it and the model.
-    /// Every plan lists its assumptions, what is extrapolated, and the model's error on workloads that were
-    /// not used for fitting. If the requirements cannot be met, the command prints the reason and exits with 1.
+    /// `perf-reports/PROFILE_FORMAT.md` describes the model. Every plan lists its assumptions, what is
+    /// extrapolated, and the model's error on workloads that were not used for fitting. If the requirements cannot
+    /// be met, the command prints the reason and exits with 1.
     #[command(
-        after_help = "Example:\n  perf-reports plan --profile profile.json --ingress 200MB/s --retention 3d --disk 30TB"
+        after_help = "Example:\n  perf-reports plan --run trial.json --ingress 200MB/s --retention 3d --disk 30TB"
     )]
     Plan(Box<PlanArgs>),
 }
@@ -127,6 +128,9 @@ pub(crate) struct CompareArgs {
     /// Print JSON instead of text, or write it to FILE.
     #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "-")]
     pub(crate) json: Option<PathBuf>,
+    /// Write the comparison as HTML to this file, with both sides in each chart.
+    #[arg(long, value_name = "FILE.html")]
+    pub(crate) out: Option<PathBuf>,
     /// Write the comparison as Markdown to this file.
     #[arg(long, value_name = "FILE.md")]
     pub(crate) markdown: Option<PathBuf>,
@@ -154,107 +158,16 @@ pub(crate) struct CheckArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct PlanArgs {
-    /// Profile written by `perf-reports/compare/profile`.
-    #[arg(long, value_name = "PROFILE.json")]
+    /// Run file of a trial cluster, best of `loadgen/scenarios/calibration.toml`. For AMQP and MQTT, a profile
+    /// written by `perf-reports/compare/profile`.
+    #[arg(long, visible_alias = "run", value_name = "FILE.json")]
     pub(crate) profile: PathBuf,
-    /// Show the fitted costs, and compare predictions with measurements for workloads that were not used
-    /// for fitting.
-    #[arg(long)]
-    pub(crate) validate: bool,
-    /// Producer throughput after compression, such as 200MB/s or 5TB/d; a bare number is in MB/s.
-    #[arg(long, value_name = "RATE", value_parser = |text: &str| units::rate(text, 1e6))]
-    #[arg(required_unless_present = "validate", requires = "retention")]
-    pub(crate) ingress: Option<f64>,
-    /// Protocol of the producers and consumers.
-    #[arg(long, value_enum, default_value_t = Protocol::Kafka)]
-    pub(crate) protocol: Protocol,
-    /// Size of a record or message [default: 1KiB].
-    #[arg(long, value_name = "SIZE", value_parser = |text: &str| units::size(text, 1.0))]
-    pub(crate) record: Option<f64>,
-    /// Number of producers or publishing connections [default: as few as can send the ingress].
-    #[arg(long, value_name = "COUNT", value_parser = count)]
-    pub(crate) producers: Option<f64>,
-    /// Requests or messages that a producer sends without waiting for an acknowledgement [default: 5 for Kafka,
-    /// 100 for AMQP, 1 for MQTT].
-    #[arg(long, value_name = "COUNT", value_parser = count)]
-    pub(crate) in_flight: Option<f64>,
-    /// Kafka only: the producers' `batch.size` [default: 16KiB].
-    #[arg(long, value_name = "SIZE", value_parser = |text: &str| units::size(text, 1.0))]
-    pub(crate) batch: Option<f64>,
-    /// Kafka only: the producers' `linger.ms` [default: 5].
-    #[arg(long, value_name = "MS", value_parser = |text: &str| non_negative(text.trim_end_matches("ms")))]
-    pub(crate) linger: Option<f64>,
-    /// Kafka only: records have keys, so a producer fills a batch for every partition at once.
-    #[arg(long)]
-    pub(crate) keyed: bool,
-    /// Kafka only: number of partitions, not counting replicas [default: 48].
-    #[arg(long, value_name = "COUNT", value_parser = count)]
-    pub(crate) partitions: Option<f64>,
-    /// Kafka only: number of consumers in each group [default: 1].
-    #[arg(long, value_name = "COUNT", value_parser = count)]
-    pub(crate) consumers: Option<f64>,
-    /// AMQP only: number of queues, each with one consumer [default: 48].
-    #[arg(long, value_name = "COUNT", value_parser = count)]
-    pub(crate) queues: Option<f64>,
-    /// MQTT only: number of connected clients with a persistent session [default: the producers].
-    #[arg(long, value_name = "COUNT", value_parser = count)]
-    pub(crate) sessions: Option<f64>,
-    /// Retention time, such as 7d, 12h, 30m or 90s. For AMQP and MQTT, the longest backlog that the disks must hold.
-    #[arg(long, value_name = "TIME", value_parser = units::seconds, required_unless_present = "validate")]
-    pub(crate) retention: Option<f64>,
-    /// Plan with tiered storage, and keep records on the disks for this long, such as 6h.
-    #[arg(long, value_name = "TIME", value_parser = units::seconds)]
-    pub(crate) local_retention: Option<f64>,
-    /// Percentage of reads that are served from tiered storage [default: 0].
-    #[arg(long, value_name = "%", value_parser = percent, requires = "local_retention")]
-    pub(crate) remote_reads: Option<f64>,
-    /// Number of consumer groups or MQTT subscribers that receive each record [default: 1, or 0 with
-    /// --queue-groups].
-    #[arg(long, value_parser = non_negative)]
-    pub(crate) fan_out: Option<f64>,
-    /// Kafka only: number of share groups that consume and acknowledge each record.
-    #[arg(long, value_name = "COUNT", default_value_t = 0.0, value_parser = non_negative)]
-    pub(crate) queue_groups: f64,
-    /// Plan for TLS, both to clients and between nodes.
-    #[arg(long)]
-    pub(crate) tls: bool,
-    /// Replication factor.
-    #[arg(long = "replicas", value_name = "COUNT", alias = "replication", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=9))]
-    pub(crate) replication: u32,
-    /// Annual growth of the ingress, in percent.
-    #[arg(long, value_name = "%", default_value_t = 0.0, value_parser = |text: &str| non_negative(text.trim_end_matches('%')))]
-    pub(crate) growth: f64,
-    /// Years of growth to plan for.
-    #[arg(long, default_value_t = 1.0, value_parser = non_negative)]
-    pub(crate) years: f64,
-    /// Percentage of reads that are served from disk rather than memory.
-    #[arg(long, value_name = "%", default_value_t = 0.0, value_parser = percent)]
-    pub(crate) cold: f64,
-    /// Cores per machine [default: chosen from 2 to 32].
-    #[arg(long = "cores", alias = "node-cores", value_name = "COUNT", value_parser = count)]
-    pub(crate) node_cores: Option<f64>,
-    /// Capacity of one disk, such as 8TB; required for a plan. A bare number is in GB.
-    #[arg(long, value_name = "SIZE", value_parser = |text: &str| units::size(text, 1e9))]
-    pub(crate) disk: Option<f64>,
-    /// Sustained throughput of one disk, such as 500MB/s. If omitted, the plan states the required
-    /// throughput.
-    #[arg(long, value_name = "RATE", value_parser = |text: &str| units::rate(text, 1e6))]
-    pub(crate) disk_speed: Option<f64>,
-    /// Maximum number of data disks per machine, each of which is a directory in `log.dirs`.
-    #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1000))]
-    pub(crate) disks_max: u32,
-    /// Network bandwidth per machine, such as 10Gbit/s or 10 [default: chosen from 1 to 100 Gbit/s].
-    #[arg(long, value_name = "RATE", value_parser = |text: &str| units::rate(text, units::GBIT))]
-    pub(crate) nic: Option<f64>,
-    /// Round-trip time of the network, from a client to a node and between nodes.
-    #[arg(long, value_name = "TIME", default_value = "0.5ms", value_parser = units::milliseconds)]
-    pub(crate) round_trip: f64,
-    /// Maximum planned utilization of CPU, network and disk bandwidth, in percent.
-    #[arg(long, value_name = "%", default_value_t = 70.0, value_parser = percent)]
-    pub(crate) load_max: f64,
-    /// Number of node failures to tolerate [default: 1 with replication, otherwise 0].
-    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(..=31))]
-    pub(crate) spare_nodes: Option<u32>,
+    /// Show the fitted costs, and compare predictions with measurements that were not used for fitting: those in
+    /// the given run files, or else some from --profile.
+    #[arg(long, value_name = "RUN.json", num_args = 0..)]
+    pub(crate) validate: Option<Vec<PathBuf>>,
+    #[command(flatten)]
+    pub(crate) requirements: Requirements,
     /// Print JSON instead of text, or write it to FILE.
     #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "-")]
     pub(crate) json: Option<PathBuf>,
@@ -280,25 +193,6 @@ fn fraction(text: &str) -> Result<f64, String> {
 fn metric_tolerance(text: &str) -> Result<(String, f64), String> {
     let (name, tolerance) = text.split_once('=').ok_or("expected NAME=FRACTION")?;
     Ok((name.to_owned(), fraction(tolerance)?))
-}
-
-fn number(text: &str, is_valid: impl Fn(f64) -> bool, expected: &str) -> Result<f64, String> {
-    match text.parse::<f64>() {
-        Ok(number) if number.is_finite() && is_valid(number) => Ok(number),
-        _ => Err(format!("expected {expected}")),
-    }
-}
-
-fn non_negative(text: &str) -> Result<f64, String> {
-    number(text, |number| number >= 0.0, "a non-negative number")
-}
-
-fn percent(text: &str) -> Result<f64, String> {
-    number(text.trim_end_matches('%'), |number| (0.0..=100.0).contains(&number), "a percentage from 0 to 100")
-}
-
-fn count(text: &str) -> Result<f64, String> {
-    number(text, |number| number >= 1.0 && number.fract() == 0.0, "a positive integer")
 }
 
 #[cfg(test)]
@@ -344,23 +238,6 @@ mod tests {
         assert_eq!(args.figures, [("x".to_owned(), 0.5)]);
         for bad in ["--tolerance -1", "--tolerance ten", "--figure x", "--figure x=y"] {
             assert!(parse(&format!("check --baseline d r {bad}")).is_err(), "{bad}");
-        }
-    }
-
-    #[test]
-    fn plan_parses_units_and_rejects_invalid_values() {
-        let line = "plan --profile p --ingress 50 --record 1024 --partitions 60 --retention 7d";
-        let Ok(Command::Plan(args)) = parse(line) else { panic!("failed to parse") };
-        assert_eq!((args.retention, args.replication), (Some(7.0 * 86_400.0), 1));
-        assert!(parse("plan --profile p --validate").is_ok());
-        assert!(parse("plan --profile p --ingress 50").is_err(), "--retention is required");
-        for bad in ["--retention 7", "--retention -1h", "--load-max 120", "--partitions 1.5", "--ingress 0"] {
-            let name = bad.split(' ').next().unwrap();
-            let words: Vec<&str> = line.split(' ').skip(1).collect();
-            let kept: Vec<String> =
-                words.chunks(2).filter(|pair| pair[0] != name).map(|pair| pair.join(" ")).collect();
-            let line = format!("plan {} {bad}", kept.join(" "));
-            assert!(parse(&line).is_err(), "{line}");
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Checks a workload against the broker's limits, which `docs/reference/limits.md` lists.
 
+use super::demand::Demand;
 use super::traffic::{BATCH_HEADER_BYTES, RECORD_HEADER_BYTES};
 use super::workload::{Protocol, Workload};
 use crate::number::compact;
@@ -24,25 +25,25 @@ pub(super) fn check_record(workload: &Workload) -> Result<(), String> {
 }
 
 /// Checks that a cluster of `nodes` can hold the partitions or queues.
-pub(super) fn check_partitions(workload: &Workload, nodes: u32) -> Result<(), String> {
+pub(super) fn check_partitions(demand: &Demand, nodes: u32) -> Result<(), String> {
     let (owner, max) = if nodes > 1 {
         ("cluster", CLUSTER_PARTITIONS_MAX)
     } else {
         ("standalone node", STANDALONE_PARTITIONS_MAX)
     };
-    if workload.partitions > max {
-        let (max, unit) = (compact(max), workload.protocol.partitions_name());
+    if demand.partitions() > max {
+        let (max, unit) = (compact(max), demand.workload().protocol.partitions_name());
         return Err(format!("the requirements cannot be met: a {owner} holds at most {max} {unit}"));
     }
     Ok(())
 }
 
 /// Returns the memory that each of `nodes` needs to admit the partitions or queues (`docs/operate/sizing.md`).
-pub(super) fn admission_bytes(workload: &Workload, nodes: f64, cores: f64) -> f64 {
-    let queue_kib = if workload.protocol == Protocol::Amqp { 64.0 + 16.0 * cores } else { 0.0 };
+pub(super) fn admission_bytes(demand: &Demand, nodes: f64, shards: f64) -> f64 {
+    let queue_kib = if demand.workload().protocol == Protocol::Amqp { 64.0 + 16.0 * shards } else { 0.0 };
     let kib =
         if nodes > 1.0 { ((16.0 + queue_kib) * 3.0 / nodes.max(3.0)).max(8.0) } else { 8.0 + queue_kib };
-    workload.partitions * kib * 1024.0
+    demand.partitions() * kib * 1024.0
 }
 
 /// Describes what the user must change before the broker accepts the workload.

@@ -2,12 +2,12 @@
 
 use std::ops::RangeInclusive;
 
+use super::demand::{Demand, Topic};
 use super::limits;
-use super::profile::Profile;
 use super::range::Range;
 use super::requirements::Requirements;
 use super::sizing::{NODES_MAX, Node, NodeLoad};
-use super::validate::{Metric, Validation};
+use super::validate::{Calibration, Metric, UNKNOWN_ERROR_FACTOR};
 use crate::number::{compact, significant};
 use crate::units::{GBIT, format_size};
 
@@ -16,36 +16,54 @@ const CORE_COUNTS: [f64; 5] = [2.0, 4.0, 8.0, 16.0, 32.0];
 const NETWORK_BYTES_PER_S: [f64; 4] = [GBIT, 10.0 * GBIT, 25.0 * GBIT, 100.0 * GBIT];
 const SECONDS_PER_DAY: f64 = 86_400.0;
 const NUMBER_WORDS: [&str; 10] =
-    ["No", "One", "Two", "Three", "Four", "Five", "Six", "Seven", "Eight", "Nine"];
+    ["no", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine"];
 
 /// Returns the machine types that the requirements allow, smallest first. Never empty.
+///
+/// # Errors
+/// Fails if the size or the speed of a disk is unknown.
 pub(super) fn candidates(
-    profile: &Profile,
+    calibration: &Calibration,
     requirements: &Requirements,
-    validation: &Validation,
-    disk_bytes: f64,
-) -> Vec<Node> {
-    let cpu_error = validation.error_factor(&[Metric::Cpu, Metric::Saturation]);
+    demand: &Demand,
+) -> Result<Vec<Node>, String> {
+    let Calibration { profile, model, validation } = calibration;
+    let stored = |topic: &Topic| {
+        let retention_s = topic.retention_s.min(requirements.local_retention.unwrap_or(f64::INFINITY));
+        topic.ingress * retention_s * topic.workload.replicas
+    };
+    // The size of the measured disks says nothing about the planned machines.
+    let disk_bytes = requirements.disk.ok_or(format!(
+        "the workload stores {} in total; specify the disk size per machine, for example --disk 8TB",
+        format_size(demand.total(stored))
+    ))?;
+    let write_bytes_per_s = (requirements.disk_speed.or(model.disk.write_bytes_per_s))
+        .ok_or("the run never saturated the cluster; specify the throughput of a disk, for example --disk-speed 1GB/s")?;
+    let error =
+        |metrics| Range::around(1.0, validation.error_factor(metrics).unwrap_or(UNKNOWN_ERROR_FACTOR));
+    let node = |cores: f64, network_bytes_per_s| Node {
+        cores,
+        cpu_error: error(&[Metric::Cpu, Metric::Saturation]),
+        measured_shards: profile.cases.iter().map(|case| case.cluster.shards).fold(1.0, f64::max),
+        disk_error: error(&[Metric::Disk]),
+        network_bytes_per_s,
+        disk_bytes,
+        write_bytes_per_s,
+        read_bytes_per_s: requirements
+            .disk_speed
+            .or(model.disk.read_bytes_per_s)
+            .unwrap_or(write_bytes_per_s),
+        has_given_disk_speed: requirements.disk_speed.is_some(),
+        // Each disk needs a shard of its own.
+        disks_max: f64::from(requirements.disks_max).min(cores),
+        load_max: requirements.load_max / 100.0,
+    };
     let mut candidates = Vec::new();
     for cores in requirements.node_cores.map_or(CORE_COUNTS.to_vec(), |given| vec![given]) {
-        for network_bytes_per_s in
-            requirements.nic_bytes_per_s.map_or(NETWORK_BYTES_PER_S.to_vec(), |given| vec![given])
-        {
-            candidates.push(Node {
-                cores,
-                cpu_error: Range::around(1.0, cpu_error),
-                profiled_cores: profile.shards,
-                disk_error: Range::around(1.0, validation.error_factor(&[Metric::Disk])),
-                network_bytes_per_s,
-                disk_bytes,
-                disk_bytes_per_s: requirements.disk_bytes_per_s,
-                // Each disk needs a shard of its own.
-                disks_max: f64::from(requirements.disks_max).min(cores),
-                load_max: requirements.load_max,
-            });
-        }
+        let networks = requirements.nic.map_or(NETWORK_BYTES_PER_S.to_vec(), |given| vec![given]);
+        candidates.extend(networks.into_iter().map(|network| node(cores, network)));
     }
-    candidates
+    Ok(candidates)
 }
 
 /// Returns the allowed number of surviving nodes when the spare nodes are down. The survivors must be a
@@ -69,54 +87,53 @@ pub(super) fn with_network_headroom<'a>(
         .unwrap_or(smallest)
 }
 
-/// Summarizes the plan in one sentence.
-pub(super) fn summary(nodes: Range, node: &Node, disks: f64, limit: &str) -> String {
-    let word =
-        |count: f64| NUMBER_WORDS.get(count as usize).map_or(count.to_string(), |word| (*word).to_owned());
-    let expected = word(nodes.expected).to_lowercase();
-    let number = if nodes.high.is_infinite() {
-        format!("{} or more (expected: {expected})", word(nodes.low))
-    } else if nodes.high > nodes.low {
-        format!("{} to {} (expected: {expected})", word(nodes.low), word(nodes.high).to_lowercase())
-    } else {
-        word(nodes.expected)
-    };
+/// Describes a number of machines of one type, such as "Five to seven (expected: five) machines with 4 cores, …".
+pub(super) fn describe(nodes: Range, node: &Node, disks: f64) -> String {
+    let mut number = describe_count(nodes);
+    number[..1].make_ascii_uppercase();
     let (machines, each) = if nodes.high > 1.0 { ("machines", " each") } else { ("machine", "") };
     let cores = if node.cores > 1.0 { format!("{} cores", node.cores) } else { "1 core".to_owned() };
     let times = if disks > 1.0 { format!("{disks} × ") } else { String::new() };
     let (disk, gbit) = (format_size(node.disk_bytes), compact(node.network_bytes_per_s / GBIT));
-    format!(
-        "{number} {machines} with {cores}, {times}{disk} and {gbit} Gbit/s{each}; {limit} is the bottleneck."
-    )
+    format!("{number} {machines} with {cores}, {times}{disk} and {gbit} Gbit/s{each}")
 }
 
-/// Returns the utilization, in percent, of each resource whose capacity is known.
-pub(super) fn resource_usage(node: &Node, node_load: &NodeLoad) -> Vec<(String, f64)> {
-    let disk_throughput = (node_load.disk_written + node_load.disk_read) / node_load.disks;
-    let shares = [
-        ("saturation", Some(node_load.utilization)),
-        ("disk space", Some(node_load.disk_space / (node_load.disks * node.disk_bytes))),
-        ("disk bandwidth", node.disk_bytes_per_s.map(|speed| disk_throughput / speed)),
-        ("network", Some(node_load.network_in.max(node_load.network_out) / node.network_bytes_per_s)),
-    ];
-    shares.into_iter().filter_map(|(name, share)| Some((name.to_owned(), share? * 100.0))).collect()
+pub(super) fn describe_count(nodes: Range) -> String {
+    let word = |count: f64| match NUMBER_WORDS.get(count as usize) {
+        Some(word) if nodes.high < NUMBER_WORDS.len() as f64 => (*word).to_owned(),
+        _ if count.is_finite() => count.to_string(),
+        _ => format!("more than {NODES_MAX}"),
+    };
+    if nodes.high > nodes.low {
+        format!("{} (expected: {})", nodes.format(word), word(nodes.expected))
+    } else {
+        word(nodes.expected)
+    }
 }
 
 /// Returns the conditions that the user must verify for the plan to hold.
 pub(super) fn conditions(
-    profile: &Profile,
+    calibration: &Calibration,
     requirements: &Requirements,
-    nodes: u32,
+    demand: &Demand,
     node: &Node,
     node_load: &NodeLoad,
 ) -> Vec<String> {
-    let mut conditions = limits::settings(&node_load.workload);
-    if requirements.disk_bytes_per_s.is_none() {
+    let mut conditions: Vec<String> = node_load.workloads.iter().flat_map(limits::settings).collect();
+    conditions.dedup();
+    let (disk, speed) = (calibration.profile.disk, format_size(node.write_bytes_per_s));
+    if !node.has_given_disk_speed {
+        let source = if disk.write_bytes_per_s.is_some() {
+            format!(
+                "and reads {}/s. The profiled disk did so in a short test",
+                format_size(node.read_bytes_per_s)
+            )
+        } else {
+            "and reads as much. That is the most that the run wrote, which other limits can lower".to_owned()
+        };
         conditions.push(format!(
-            "The plan assumes that each disk writes {}/s and reads {}/s. The profiled disk did so in a short test, \
-             which a write cache or burst credits can inflate. Pass your disk's sustained throughput with --disk-speed.",
-            format_size(profile.disk.write_bytes_per_s),
-            format_size(profile.disk.read_bytes_per_s)
+            "The plan assumes that each disk writes {speed}/s {source}, and a write cache or burst credits can \
+             inflate it. Pass your disk's sustained throughput with --disk-speed."
         ));
     }
     let drive_writes = node_load.disk_written * SECONDS_PER_DAY / (node_load.disks * node.disk_bytes);
@@ -124,10 +141,10 @@ pub(super) fn conditions(
         "Each disk must be rated for at least {} drive writes per day (DWPD).",
         compact(drive_writes)
     ));
+    let sync = disk.sync_p50_ms.map_or(String::new(), |ms| format!(", in {} ms", significant(ms)));
     conditions.push(format!(
-        "The profiled disk syncs in {} ms. On a slower disk, latency is higher and each producer sends less. The \
-         profile's clients used the loopback interface, so the CPU time of a real network is not included.",
-        significant(profile.disk.sync_p50_ms)
+        "Each disk must sync as fast as the measured one{sync}. On a slower disk, latency is higher and each \
+         producer sends less."
     ));
     if node_load.disks > 1.0 {
         conditions.push(format!(
@@ -135,18 +152,16 @@ pub(super) fn conditions(
             node_load.disks
         ));
     }
-    let idle_cores = node.cores % node_load.disks;
-    if idle_cores > 0.0 {
+    if node_load.shards < node.cores {
         conditions.push(format!(
             "Every disk gets the same number of shards, so the broker and this plan use {} of the {} cores.",
-            node.cores - idle_cores,
-            node.cores
+            node_load.shards, node.cores
         ));
     }
-    if let Some(tiering) = requirements.tiering {
-        let egress = requirements.ingress() * (requirements.fan_out + requirements.queue_groups);
+    if let Some(tiering) = demand.tiering {
         let free_bytes = node.disk_bytes * node_load.disks - node_load.disk_space;
-        conditions.push(tiering.describe_bucket(requirements.ingress(), egress, requirements.retention_s));
+        let bytes = demand.total(|topic| topic.ingress * topic.retention_s);
+        conditions.push(tiering.describe_bucket(bytes, demand.ingress(), demand.total(Topic::egress)));
         conditions.push(tiering.describe_outage(free_bytes, node_load.appended));
     }
     if requirements.replication == 1 {
@@ -165,7 +180,7 @@ pub(super) fn conditions(
             "Set cluster.voters=5, so that leaders can be elected with up to two voters down.".to_owned(),
         );
     }
-    if nodes > 1 {
+    if node_load.usage.traffic.nodes > 1.0 {
         conditions.push(
             "Multiple machines form a cluster; see docs/operate/cluster.md for setup and limitations."
                 .to_owned(),

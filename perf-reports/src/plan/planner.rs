@@ -1,19 +1,22 @@
 //! Computes a capacity plan. Each value records whether it was measured, extrapolated, given or calculated.
 
+use super::demand::Demand;
 use super::extrapolation::extrapolation_reasons;
-use super::model::{Limit, Saturation};
-use super::profile::Profile;
 use super::range::{Range, Scenario};
 use super::requirements::Requirements;
-use super::sizing::{Demand, NODES_MAX, Node, NodeLoad, Resource, Sizing};
-use super::validate::{self, Validation};
-use super::workload::{Protocol, Workload};
+use super::sensitivity::{self, Alternative};
+use super::sizing::{NODES_MAX, Node, NodeLoad, Resource, Sizing};
+use super::validate::Calibration;
+use super::workload::{Client, Protocol};
 use super::{limits, machines};
-use crate::number::{compact, significant};
-use crate::units::{GBIT, format_size};
+use crate::number::compact;
+use crate::units::{GBIT, format_duration, format_size};
 
 /// The MQTT sessions with five subscriptions that the default budgets admit per GiB (`docs/operate/sizing.md`).
 const SESSIONS_PER_GIB: f64 = 85_000.0;
+
+/// The default size of a shard's tail cache.
+const TAIL_CACHE_BYTES: f64 = 60.0 * limits::MIB;
 
 /// How a planned value was obtained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +32,11 @@ pub(crate) enum Source {
 }
 
 impl Source {
+    /// Returns what precedes a value from this source.
+    pub(super) fn mark(self) -> &'static str {
+        if self == Self::Extrapolated { "≈ " } else { "" }
+    }
+
     pub(crate) fn label(self) -> &'static str {
         match self {
             Self::Measured => "measured",
@@ -50,28 +58,29 @@ pub(crate) struct Estimate {
 
 /// A capacity plan.
 #[derive(Debug)]
-pub(crate) struct Plan {
-    pub(crate) summary: String,
+pub(crate) struct Plan<'a> {
+    pub(super) calibration: &'a Calibration,
+    pub(super) summary: String,
+    /// Whether the machines are expected to suffice. Only a given number can fail to.
+    pub(crate) suffices: bool,
     /// How the producers, the shards and the latency behave under this load.
-    pub(crate) behavior: Vec<String>,
+    pub(super) behavior: Vec<String>,
     /// The defaults that were used for omitted requirements.
-    pub(crate) assumptions: Vec<String>,
+    pub(super) assumptions: Vec<String>,
     /// What the user must verify for the plan to hold.
-    pub(crate) conditions: Vec<String>,
+    pub(super) conditions: Vec<String>,
     /// The utilization of each resource on the busiest machine, in percent.
-    pub(crate) resource_usage: Vec<(String, f64)>,
-    /// A description of the profiled broker and host.
-    pub(crate) profile: String,
-    pub(crate) requirements: String,
-    pub(crate) estimates: Vec<Estimate>,
+    pub(super) resource_usage: Vec<(String, f64)>,
+    pub(super) requirements: String,
+    pub(super) estimates: Vec<Estimate>,
+    pub(super) alternatives: Vec<Alternative>,
     /// The reasons why values are extrapolated.
-    pub(crate) reasons: Vec<String>,
-    pub(crate) bottleneck: &'static str,
-    /// The factor by which the ingress can grow before the bottleneck is reached.
-    pub(crate) headroom: f64,
-    /// The maximum planned utilization, as a fraction of saturation.
-    pub(crate) load_max: f64,
-    pub(crate) validation: Validation,
+    pub(super) reasons: Vec<String>,
+    /// The resource that runs out first, and the multiple of the ingress at which it does.
+    pub(super) bottleneck: &'static str,
+    pub(super) headroom: f64,
+    /// The maximum planned utilization, as a fraction.
+    pub(super) load_max: f64,
 }
 
 /// The reason why no plan could be made.
@@ -79,303 +88,344 @@ pub(crate) struct Plan {
 pub(crate) enum PlanError {
     /// An option is missing or contradicts another.
     Input(String),
-    /// The profile lacks the necessary measurements.
+    /// The necessary measurements are missing.
     Profile(String),
     /// No cluster of the allowed machines meets the requirements.
     Infeasible(String),
 }
 
-/// Computes the plan that meets `requirements` according to `profile`.
-pub(crate) fn compute_plan(profile: &Profile, requirements: &Requirements) -> Result<Plan, PlanError> {
-    requirements.check().map_err(PlanError::Input)?;
-    limits::check_record(&requirements.workload()).map_err(PlanError::Infeasible)?;
-    let disk_bytes = requirements.disk_bytes().map_err(PlanError::Input)?;
-    let (model, validation) = validate::fit_and_validate(profile).map_err(PlanError::Profile)?;
-    let demand = Demand {
-        workload: requirements.workload(),
-        has_fixed_producers: requirements.producers.is_some(),
-        ingress: requirements.ingress(),
-        cold_share: requirements.cold_share,
-        retention_s: requirements.retention_s,
-        tiering: requirements.tiering,
-        round_trip_s: requirements.round_trip_ms / 1e3,
-        scenario: Scenario::Expected,
-    };
-    let machine_types = machines::candidates(profile, requirements, &validation, disk_bytes);
-    let sizing_for = |node| Sizing { model: &model, node };
-    let tried = machine_types
-        .iter()
-        .map(|node| (node, sizing_for(node).min_nodes(&demand, machines::survivor_range(requirements))));
-    let feasible = tried.filter_map(|(node, survivors)| Some((node, survivors.ok()?)));
-    let lacks_producers = |node_load: &NodeLoad| node_load.producers_needed > node_load.workload.producers;
-    // Prefer the fewest nodes, and then a type that the producers suffice for. On a tie, the first and therefore
-    // smallest type wins.
-    let Some((node, survivors)) = feasible.min_by_key(|(node, survivors)| {
-        (*survivors, lacks_producers(&sizing_for(node).load(&demand, f64::from(*survivors))))
-    }) else {
-        return Err(explain_infeasible(
-            &sizing_for(&machine_types[machine_types.len() - 1]),
-            &demand,
-            requirements,
-        ));
-    };
-    let nodes = survivors + requirements.spare_nodes();
-    limits::check_partitions(&demand.workload, nodes).map_err(PlanError::Infeasible)?;
-    let survivors = f64::from(survivors);
-    let node_load = sizing_for(node).load(&demand, survivors);
-    if lacks_producers(&node_load) {
-        let (load_max, limit) = (compact(node.load_max * 100.0), describe_producers(&node_load));
+/// The machines of a plan, and their load while the spare nodes are down.
+struct Design<'a> {
+    calibration: &'a Calibration,
+    requirements: &'a Requirements,
+    demand: &'a Demand,
+    sizing: Sizing<'a>,
+    survivors: f64,
+    nodes: f64,
+    node_load: NodeLoad,
+}
+
+/// Computes the plan that meets `requirements`, or checks the number of nodes that they give.
+pub(crate) fn compute_plan<'a>(
+    calibration: &'a Calibration,
+    requirements: &Requirements,
+) -> Result<Plan<'a>, PlanError> {
+    let protocol = requirements.protocol;
+    let demand = &requirements.demand(measured_client(calibration, protocol)?).map_err(PlanError::Input)?;
+    for topic in &demand.topics {
+        limits::check_record(&topic.workload).map_err(PlanError::Infeasible)?;
+    }
+    let machine_types = machines::candidates(calibration, requirements, demand).map_err(PlanError::Input)?;
+    let (node, survivors) = choose(calibration, requirements, demand, &machine_types)?;
+    let (allowed, spare) = (machines::survivor_range(requirements), requirements.spare_nodes());
+    limits::check_partitions(demand, survivors + spare).map_err(PlanError::Infeasible)?;
+    let (survivors, nodes) = (f64::from(survivors), f64::from(survivors + spare));
+    let node_load = Sizing { model: &calibration.model, node }.load(demand, survivors);
+    let node = machines::with_network_headroom(&machine_types, node, &node_load);
+    let sizing = Sizing { model: &calibration.model, node };
+    let node_load = sizing.load_with(demand, survivors, node_load.disks);
+    let design = Design { calibration, requirements, demand, sizing, survivors, nodes, node_load };
+    let node_load = &design.node_load;
+    if let Some((index, needed)) = node_load.lacking_producers {
+        let owner =
+            if demand.topics.len() > 1 { format!("Topic {}", index + 1) } else { "This load".to_owned() };
+        let remedy = if protocol == Protocol::Kafka {
+            "a larger --batch or more --partitions"
+        } else {
+            "a higher --in-flight"
+        };
         return Err(PlanError::Infeasible(format!(
-            "the producers would exceed {load_max} % of their capacity. {limit}"
+            "the producers would exceed {} % of their capacity. {} {owner} needs about {} producers, or fewer with {remedy}.",
+            compact(requirements.load_max),
+            design.describe_saturation(""),
+            compact(needed)
         )));
     }
-    let node = machines::with_network_headroom(&machine_types, node, &node_load);
-    let sizing = sizing_for(node);
-    let (headroom, bottleneck) = sizing.headroom(&demand, survivors, node_load.disks);
-    let bottleneck = bottleneck.label(requirements.protocol);
-    let reasons = extrapolation_reasons(profile, &demand, node, nodes, &node_load);
+    let (headroom, bottleneck) = sizing.headroom(demand, survivors, node_load.disks);
+    let bottleneck = bottleneck.label(protocol);
+    let reasons = extrapolation_reasons(calibration, demand, nodes, node_load);
     let source = if reasons.is_empty() { Source::Measured } else { Source::Extrapolated };
-    let node_range = node_range(&sizing, &demand, requirements, node_load.disks);
-    let estimates = estimates(profile, requirements, &sizing, &demand, node_range, source);
-    let mut behavior = vec![
-        describe_producers(&node_load),
-        describe_shards(&node_load),
-        describe_latency(profile, &node_load.workload),
-    ];
-    behavior.extend(describe_memory(profile, requirements, node, nodes, &node_load));
+    let needed = design.needed_nodes();
+    let mut behavior = vec![design.describe_saturation(source.mark()), design.describe_shards()];
+    behavior.extend(design.describe_memory());
+    behavior.push("Latency is not predicted. Measure it with your load.".to_owned());
+    let assumed = requirements.client_settings(&node_load.workloads, false).into_iter().enumerate();
+    let assumptions = assumed.filter(|(_, settings)| !settings.is_empty()).flat_map(|(index, settings)| {
+        if demand.topics.len() > 1 {
+            vec![format!("topic {} ({})", index + 1, settings.join(", "))]
+        } else {
+            settings
+        }
+    });
+    let shares = node_load.shares[..4].iter().map(|(resource, share)| (resource.label(protocol), *share));
+    let shares = shares.chain([("saturation", node_load.saturation.0)]);
     Ok(Plan {
-        profile: format!(
-            "{} on {} cores of {}, recorded {}",
-            profile.broker, profile.shards, profile.host.cpu, profile.started_at
-        ),
+        calibration,
+        summary: format!("{}; {bottleneck} runs out first.", design.summary(needed)),
+        suffices: sizing.bottleneck(node_load).is_none(),
         behavior,
-        summary: machines::summary(node_range, node, node_load.disks, bottleneck),
-        assumptions: requirements.client_settings(&node_load.workload, false),
-        conditions: machines::conditions(profile, requirements, nodes, node, &node_load),
-        resource_usage: machines::resource_usage(node, &node_load),
-        requirements: requirements.describe(),
-        estimates,
+        assumptions: assumptions.collect(),
+        conditions: machines::conditions(calibration, requirements, demand, node, node_load),
+        resource_usage: shares.map(|(name, share)| (name.to_owned(), share * 100.0)).collect(),
+        requirements: requirements.describe(demand),
+        estimates: design.estimates(needed, source),
+        alternatives: sensitivity::alternatives(&sizing, demand, &allowed, survivors, spare),
         reasons,
         bottleneck,
         headroom,
         load_max: node.load_max,
-        validation,
     })
 }
 
-/// Returns how many machines of the chosen type each scenario needs. The count is infinite if none suffices.
-fn node_range(sizing: &Sizing<'_>, demand: &Demand, requirements: &Requirements, disks: f64) -> Range {
-    let node = Node { disks_max: disks, ..sizing.node.clone() };
-    let sizing = Sizing { node: &node, ..*sizing };
-    Range::from_fn(|scenario| {
-        let survivors =
-            sizing.min_nodes(&demand.in_scenario(scenario), machines::survivor_range(requirements));
-        survivors.map_or(f64::INFINITY, |survivors| f64::from(survivors + requirements.spare_nodes()))
-    })
-}
-
-/// Describes what limits a producer, and how many the load needs.
-fn describe_producers(node_load: &NodeLoad) -> String {
-    let Saturation { records_per_s, limit, .. } = node_load.saturation;
-    let workload = &node_load.workload;
-    let remedy = match (limit, workload.protocol) {
-        (Limit::InFlight, Protocol::Kafka) => {
-            " A larger --batch or more --partitions put more into each request."
-        }
-        (Limit::InFlight, _) => " A higher --in-flight raises that.",
-        _ => "",
+/// Returns the client whose costs a plan uses: the Java client if it was measured.
+fn measured_client(calibration: &Calibration, protocol: Protocol) -> Result<Client, PlanError> {
+    let cases = calibration.profile.fitted(protocol);
+    let client =
+        Client::ALL.into_iter().find(|client| cases.iter().any(|case| case.workload().client == *client));
+    let source = match protocol {
+        Protocol::Kafka => "a run of loadgen/scenarios/calibration.toml",
+        Protocol::Amqp | Protocol::Mqtt => "a complete profile of perf-reports/compare/profile",
     };
-    let needed = if node_load.producers_needed > workload.producers {
-        format!(" This load needs about {} producers.", compact(node_load.producers_needed))
-    } else {
-        String::new()
-    };
-    format!(
-        "With {} producer{}, the load saturates at about {}/s, limited mostly by {}.{remedy}{needed}",
-        compact(workload.producers),
-        if workload.producers > 1.0 { "s" } else { "" },
-        format_size(records_per_s * workload.record_bytes),
-        limit.label()
-    )
+    client.ok_or(PlanError::Profile(format!("it has no runs of {}; use {source}", protocol.name())))
 }
 
-/// Describes on how many shards of the cluster the load runs.
-fn describe_shards(node_load: &NodeLoad) -> String {
-    let usage = node_load.usage;
-    let shards = format!("{} shard{}", usage.shards, if usage.shards > 1.0 { "s" } else { "" });
-    match node_load.workload.protocol {
-        Protocol::Kafka if usage.is_spread => format!(
-            "The load saturates a packed topic, so the broker spreads it over {shards} after some seconds. \
-             `corelane topic spread` does so in advance."
-        ),
-        Protocol::Kafka => format!(
-            "As one topic, the load stays packed, with its leaders on {shards}. Several topics use more shards, which share fewer \
-             commits and so take more CPU time."
-        ),
-        Protocol::Amqp | Protocol::Mqtt => format!("The messages are stored by {shards}."),
-    }
-}
-
-/// Describes the latency that the profile measured at its lightest load of this kind.
-fn describe_latency(profile: &Profile, workload: &Workload) -> String {
-    let is_similar = |other: &Workload| {
-        other.protocol == workload.protocol
-            && (other.replicas > 1.0) == (workload.replicas > 1.0)
-            && (other.protocol != Protocol::Kafka || other.linger_ms == 0.0)
-    };
-    let cases = profile.cases().filter(|case| is_similar(&case.workload));
-    let lightest =
-        cases.filter_map(|case| Some((case.rate?, case.latency_ms()?))).min_by(|a, b| a.0.total_cmp(&b.0));
-    let measured = lightest.map_or(String::new(), |(rate, (p50, p99))| {
-        format!(
-            " At {} records/s without linger, the profile measured a median of {} ms and a p99 of {} ms.",
-            compact(rate),
-            significant(p50),
-            significant(p99)
-        )
-    });
-    let test = if workload.protocol == Protocol::Kafka { "loadgen produce --rate" } else { "your clients" };
-    format!("Latency is not predicted.{measured} Measure your load with {test}.")
-}
-
-/// Describes the memory that a node needs to admit its sessions or partitions, unless its buffers take more.
-fn describe_memory(
-    profile: &Profile,
+/// Returns the machine type, and the number of nodes that survive.
+fn choose<'a>(
+    calibration: &Calibration,
     requirements: &Requirements,
-    node: &Node,
-    nodes: u32,
-    node_load: &NodeLoad,
-) -> Option<String> {
-    let survivors = f64::from(nodes - requirements.spare_nodes());
-    let (subject, gib) = if let Some(sessions) = sessions_per_node(requirements, node_load, survivors) {
-        ("sessions", (sessions / SESSIONS_PER_GIB).max(node.cores * 1.5))
-    } else {
-        let bytes = limits::admission_bytes(&node_load.workload, f64::from(nodes), node.cores);
-        if bytes <= buffer_bytes(profile, node) {
-            return None;
+    demand: &Demand,
+    machine_types: &'a [Node],
+) -> Result<(&'a Node, u32), PlanError> {
+    let given = requirements.nodes.map(|nodes| nodes - requirements.spare_nodes());
+    let sizing = |node| Sizing { model: &calibration.model, node };
+    let mut best: Option<(&Node, (u32, bool))> = None;
+    for node in machine_types {
+        let allowed = given.map_or(machines::survivor_range(requirements), |given| given..=given);
+        let fewest = best.map_or(*allowed.end(), |(_, (survivors, _))| survivors);
+        let Ok(survivors) = sizing(node).min_nodes(demand, *allowed.start()..=fewest) else { continue };
+        // Prefer the fewest nodes, and then a type that the producers suffice for. On a tie, the first and therefore
+        // smallest type wins.
+        let rank = (survivors, sizing(node).load(demand, f64::from(survivors)).lacking_producers.is_some());
+        if best.is_none_or(|(_, best)| rank < best) {
+            best = Some((node, rank));
         }
-        (requirements.protocol.partitions_name(), bytes / limits::MIB / 1024.0)
-    };
-    let gib = compact(gib.ceil());
-    Some(format!("The broker admits {subject} by its memory, so each machine needs at least {gib} GiB."))
-}
-
-/// Returns the memory of a node under load. Each shard has its own buffers.
-fn buffer_bytes(profile: &Profile, node: &Node) -> f64 {
-    profile.resident_bytes_max() / profile.shards * node.cores
-}
-
-/// Returns the MQTT sessions on each of the surviving nodes, or `None` for other protocols.
-fn sessions_per_node(requirements: &Requirements, node_load: &NodeLoad, survivors: f64) -> Option<f64> {
-    let sessions = requirements.sessions.unwrap_or(node_load.workload.producers);
-    (requirements.protocol == Protocol::Mqtt).then(|| sessions / survivors)
+    }
+    let largest = &machine_types[machine_types.len() - 1];
+    let chosen = best.map(|(node, (survivors, _))| (node, survivors)).or(given.map(|given| (largest, given)));
+    chosen.ok_or_else(|| explain_infeasible(&sizing(largest), demand, requirements))
 }
 
 /// Explains why even the largest machine type cannot meet the requirements.
 fn explain_infeasible(sizing: &Sizing<'_>, demand: &Demand, requirements: &Requirements) -> PlanError {
     let allowed = machines::survivor_range(requirements);
-    // Find the limiting resource on the assumption that there are enough partitions.
-    let partitions = demand.workload.partitions;
-    let spread = with_partitions(demand, partitions.max(f64::from(*allowed.end()) * sizing.node.cores));
-    let limit = sizing.min_nodes(&spread, allowed).err().unwrap_or(Resource::Partitions);
+    let nodes_with = |partitions: f64| {
+        let demand =
+            demand.changed(|topic| topic.workload.partitions = topic.workload.partitions.max(partitions));
+        sizing.min_nodes(&demand, allowed.clone())
+    };
+    let fewest = demand.topics.iter().map(|topic| topic.workload.partitions).fold(f64::INFINITY, f64::min);
     let unit = requirements.protocol.partitions_name();
-    let message = match limit {
-        Resource::Partitions => match partitions_needed(sizing, demand, requirements) {
-            Some(needed) => format!(
-                "the requirements cannot be met with --{unit} {}: too few to spread the load over \
-                 enough cores, disks and nodes; about {} are needed",
-                compact(partitions),
-                compact(needed)
-            ),
-            None => format!("the requirements cannot be met with {} or more {unit}", compact(partitions)),
-        },
-        _ => format!(
+    // Find the limiting resource on the assumption that there are enough partitions.
+    PlanError::Infeasible(match nodes_with(f64::from(*allowed.end()) * sizing.node.cores) {
+        Ok(_) | Err(Resource::Partitions) => {
+            let counts = std::iter::successors(Some(fewest), |partitions| Some((partitions * 1.1).ceil()));
+            match counts.take_while(|count| *count < 1e6).find(|count| nodes_with(*count).is_ok()) {
+                Some(needed) => format!(
+                    "the requirements cannot be met with --{unit} {}: too few to spread the load over \
+                     enough cores, disks and nodes; about {} are needed",
+                    compact(fewest),
+                    compact(needed)
+                ),
+                None => format!("the requirements cannot be met with {} or more {unit}", compact(fewest)),
+            }
+        }
+        Err(limit) => format!(
             "the requirements cannot be met: even with the maximum of {NODES_MAX} machines, {} is the \
              bottleneck",
             limit.label(requirements.protocol)
         ),
-    };
-    PlanError::Infeasible(message)
-}
-
-/// Returns the approximate minimum number of partitions with which a plan exists, searching in steps of 10%.
-fn partitions_needed(sizing: &Sizing<'_>, demand: &Demand, requirements: &Requirements) -> Option<f64> {
-    let candidates =
-        std::iter::successors(Some(demand.workload.partitions), |partitions| Some((partitions * 1.1).ceil()));
-    candidates.take_while(|partitions| *partitions < 1e6).find(|partitions| {
-        sizing
-            .min_nodes(&with_partitions(demand, *partitions), machines::survivor_range(requirements))
-            .is_ok()
     })
 }
 
-fn with_partitions(demand: &Demand, partitions: f64) -> Demand {
-    Demand { workload: Workload { partitions, ..demand.workload }, ..demand.clone() }
-}
+impl Design<'_> {
+    /// Returns how many machines of the chosen type each scenario needs. The count is infinite if none suffices.
+    fn needed_nodes(&self) -> Range {
+        let node = Node { disks_max: self.node_load.disks, ..self.sizing.node.clone() };
+        let sizing = Sizing { node: &node, ..self.sizing };
+        Range::from_fn(|scenario| {
+            let allowed = machines::survivor_range(self.requirements);
+            let survivors = sizing.min_nodes(&self.demand.in_scenario(scenario), allowed);
+            survivors
+                .map_or(f64::INFINITY, |survivors| f64::from(survivors + self.requirements.spare_nodes()))
+        })
+    }
 
-/// Computes the plan's values for the state in which the spare nodes are down.
-fn estimates(
-    profile: &Profile,
-    requirements: &Requirements,
-    sizing: &Sizing<'_>,
-    demand: &Demand,
-    nodes: Range,
-    source: Source,
-) -> Vec<Estimate> {
-    let survivors = nodes.expected - f64::from(requirements.spare_nodes());
-    let disks = sizing.load(demand, survivors).disks;
-    let load = |scenario| sizing.load_with(&demand.in_scenario(scenario), survivors, disks);
-    let node_load = load(Scenario::Expected);
-    let ranges = [
-        ("nodes", nodes, "", source),
-        ("cores", nodes.times(sizing.node.cores), "", source),
-        ("disks", nodes.times(node_load.disks), "", source),
-        ("cpu_cores_busy", Range::from_fn(|scenario| load(scenario).cpu_cores), "", source),
-        ("utilization", Range::from_fn(|scenario| load(scenario).utilization * 100.0), "%", source),
-        (
-            "disk_written_mb_per_s",
-            Range::from_fn(|scenario| load(scenario).disk_written / 1e6),
-            "MB/s",
-            source,
-        ),
-    ];
-    let mut estimates =
-        Vec::from(ranges.map(|(name, value, unit, source)| Estimate { name, value, unit, source }));
-    let mut put = |name, value, unit, source| {
-        estimates.push(Estimate { name, value: Range::exact(value), unit, source });
-    };
-    put(
-        "cores_per_node",
-        sizing.node.cores,
-        "",
-        if requirements.node_cores.is_some() { Source::Given } else { source },
-    );
-    let network_source =
-        if requirements.nic_bytes_per_s.is_some() { Source::Given } else { Source::Calculated };
-    put("network_gbit_per_s", sizing.node.network_bytes_per_s / GBIT, "Gbit/s", network_source);
-    put("disk_gb", sizing.node.disk_bytes / 1e9, "GB", Source::Given);
-    put("disks_per_node", node_load.disks, "", source);
-    put("disk_space_gb", node_load.disk_space / 1e9, "GB", Source::Calculated);
-    put("disk_read_mb_per_s", node_load.disk_read / 1e6, "MB/s", Source::Calculated);
-    put("network_in_mb_per_s", node_load.network_in / 1e6, "MB/s", Source::Calculated);
-    put("network_out_mb_per_s", node_load.network_out / 1e6, "MB/s", Source::Calculated);
-    if requirements.protocol != Protocol::Mqtt {
-        put("partitions_per_node", node_load.partitions, "", Source::Calculated);
+    fn load_in(&self, scenario: Scenario) -> NodeLoad {
+        self.sizing.load_with(&self.demand.in_scenario(scenario), self.survivors, self.node_load.disks)
     }
-    if demand.tiering.is_some() {
-        put("bucket_gb", demand.ingress * demand.retention_s / 1e9, "GB", Source::Calculated);
+
+    /// Says how many machines are needed, or whether the given number suffices.
+    fn summary(&self, needed: Range) -> String {
+        let describe = |nodes| machines::describe(nodes, self.sizing.node, self.node_load.disks);
+        if self.requirements.nodes.is_none() {
+            return describe(needed);
+        }
+        let suffices = |scenario| self.sizing.bottleneck(&self.load_in(scenario)).is_none();
+        let verdict = match (suffices(Scenario::Expected), self.nodes > 1.0) {
+            (true, true) if suffices(Scenario::Pessimistic) => "suffice",
+            (true, false) if suffices(Scenario::Pessimistic) => "suffices",
+            (true, true) => "probably suffice",
+            (true, false) => "probably suffices",
+            (false, _) if suffices(Scenario::Optimistic) => "will probably not suffice",
+            (false, _) => "will not suffice",
+        };
+        let down = match self.requirements.spare_nodes() {
+            0 => String::new(),
+            spare => format!(" with {} down", machines::describe_count(Range::exact(f64::from(spare)))),
+        };
+        let needed = machines::describe_count(needed);
+        format!("{} {verdict}{down}. The load needs {needed}", describe(Range::exact(self.nodes)))
     }
-    put("producers", node_load.workload.producers, "", source);
-    let saturation = node_load.saturation.records_per_s * node_load.workload.record_bytes;
-    put("saturation_mb_per_s", saturation / 1e6, "MB/s", source);
-    put("shards_in_use", node_load.usage.shards, "", source);
-    let sessions = sessions_per_node(requirements, &node_load, survivors).unwrap_or(0.0);
-    let used = buffer_bytes(profile, sizing.node) + sessions * profile.mqtt_session_bytes;
-    put(
-        "memory_gb_per_node",
-        used.max(limits::admission_bytes(&node_load.workload, nodes.expected, sizing.node.cores)) / 1e9,
-        "GB",
-        source,
-    );
-    estimates
+
+    /// Describes the highest ingress, which takes full batches and so differs from the limit of the busy cores.
+    fn describe_saturation(&self, mark: &str) -> String {
+        let (share, limit) = self.node_load.saturation;
+        let producers = self.producers();
+        format!(
+            "With {} producer{}, the load saturates at {}{}/s, limited mostly by {limit}.",
+            compact(producers),
+            if producers > 1.0 { "s" } else { "" },
+            if mark.is_empty() { "about " } else { mark },
+            format_size(self.demand.ingress() / share),
+        ) + if self.node_load.shares[0].1 > share {
+            " That takes a backlog, in which records wait until their batches and commits are full. Without one, each \
+             record takes more CPU time, so the cores are busier than this limit suggests."
+        } else {
+            ""
+        }
+    }
+
+    fn producers(&self) -> f64 {
+        self.node_load.workloads.iter().map(|workload| workload.topics * workload.producers).sum()
+    }
+
+    /// Describes on how many shards of the cluster the load runs.
+    fn describe_shards(&self) -> String {
+        let usage = self.node_load.usage;
+        let shards =
+            format!("{} shard{}", usage.traffic.shards, if usage.traffic.shards > 1.0 { "s" } else { "" });
+        if self.requirements.protocol != Protocol::Kafka {
+            return format!("The messages are stored by {shards}.");
+        }
+        let placement = if usage.is_spread {
+            format!(
+                "The load saturates a packed topic, so the broker spreads it over {shards} after some seconds. \
+                 `corelane topic spread` does so in advance."
+            )
+        } else {
+            format!("The load stays packed on {shards}.")
+        };
+        let tail = format_duration(TAIL_CACHE_BYTES * usage.traffic.shards / usage.stored_bytes_per_s);
+        let source = if usage.traffic.cached_bytes > 0.0 { "the page cache" } else { "the disk at first" };
+        format!(
+            "{placement} A consumer that lags by more than about {tail} leaves the tail cache, and reads from {source}."
+        )
+    }
+
+    /// Describes the memory that a node needs to admit its sessions or partitions, unless its buffers take more.
+    fn describe_memory(&self) -> Option<String> {
+        let shards = self.node_load.shards;
+        let (subject, gib) = if let Some(sessions) = self.sessions_per_node() {
+            ("sessions", (sessions / SESSIONS_PER_GIB).max(shards * 1.5))
+        } else {
+            let bytes = limits::admission_bytes(self.demand, self.nodes, shards);
+            if bytes <= self.buffer_bytes() {
+                return None;
+            }
+            (self.requirements.protocol.partitions_name(), bytes / limits::MIB / 1024.0)
+        };
+        let gib = compact(gib.ceil());
+        Some(format!("The broker admits {subject} by its memory, so each machine needs at least {gib} GiB."))
+    }
+
+    /// Returns the memory of a node under load. Each shard has its own buffers.
+    fn buffer_bytes(&self) -> f64 {
+        self.calibration.profile.shard_resident_bytes * self.node_load.shards
+    }
+
+    /// Returns the MQTT sessions on each of the surviving nodes, or `None` for other protocols.
+    fn sessions_per_node(&self) -> Option<f64> {
+        let sessions = self.requirements.sessions.unwrap_or(self.producers());
+        (self.requirements.protocol == Protocol::Mqtt).then(|| sessions / self.survivors)
+    }
+
+    /// Computes the plan's values for the state in which the spare nodes are down.
+    fn estimates(&self, needed: Range, source: Source) -> Vec<Estimate> {
+        let Self { requirements, demand, node_load, sizing: Sizing { node, .. }, .. } = self;
+        let (low, high) = (self.load_in(Scenario::Optimistic), self.load_in(Scenario::Pessimistic));
+        let range = |figure: &dyn Fn(&NodeLoad) -> f64| {
+            let values = [figure(&low), figure(node_load), figure(&high)];
+            let (low, high) =
+                (values.into_iter().fold(f64::INFINITY, f64::min), values.into_iter().fold(0.0, f64::max));
+            Range { low, expected: values[1], high }
+        };
+        let (nodes, nodes_source) = match requirements.nodes {
+            Some(_) => (Range::exact(self.nodes), Source::Given),
+            None => (needed, source),
+        };
+        let ranges = [
+            ("nodes", nodes, "", nodes_source),
+            ("nodes_needed", needed, "", source),
+            ("cores", nodes.times(node.cores), "", source),
+            ("disks", nodes.times(node_load.disks), "", source),
+            ("cpu_cores_busy", range(&|load| load.cpu_cores), "", source),
+            ("cpu_utilization", range(&|load| load.cpu_cores / load.shards * 100.0), "%", source),
+            ("utilization", range(&|load| load.saturation.0 * 100.0), "%", source),
+            (
+                "saturation_mb_per_s",
+                range(&|load| demand.ingress() / load.saturation.0 / 1e6),
+                "MB/s",
+                source,
+            ),
+            ("disk_written_mb_per_s", node.disk_error.times(node_load.disk_written / 1e6), "MB/s", source),
+        ];
+        let mut estimates =
+            Vec::from(ranges.map(|(name, value, unit, source)| Estimate { name, value, unit, source }));
+        let mut put = |name, value, unit, source| {
+            estimates.push(Estimate { name, value: Range::exact(value), unit, source });
+        };
+        put(
+            "cores_per_node",
+            node.cores,
+            "",
+            if requirements.node_cores.is_some() { Source::Given } else { source },
+        );
+        put("shards_per_node", node_load.shards, "", Source::Calculated);
+        let network_source = if requirements.nic.is_some() { Source::Given } else { Source::Calculated };
+        put("network_gbit_per_s", node.network_bytes_per_s / GBIT, "Gbit/s", network_source);
+        put("disk_gb", node.disk_bytes / 1e9, "GB", Source::Given);
+        put("disks_per_node", node_load.disks, "", source);
+        put("disk_space_gb", node_load.disk_space / 1e9, "GB", Source::Calculated);
+        put("disk_read_mb_per_s", node_load.disk_read / 1e6, "MB/s", Source::Calculated);
+        put("network_in_mb_per_s", node_load.network_in / 1e6, "MB/s", Source::Calculated);
+        put("network_out_mb_per_s", node_load.network_out / 1e6, "MB/s", Source::Calculated);
+        if requirements.protocol != Protocol::Mqtt {
+            put("partitions_per_node", node_load.partitions, "", Source::Calculated);
+        }
+        if demand.tiering.is_some() {
+            put(
+                "bucket_gb",
+                demand.total(|topic| topic.ingress * topic.retention_s) / 1e9,
+                "GB",
+                Source::Calculated,
+            );
+        }
+        put("producers", self.producers(), "", source);
+        put("shards_in_use", node_load.usage.traffic.shards, "", source);
+        let session_bytes =
+            self.sessions_per_node().unwrap_or(0.0) * self.calibration.profile.mqtt_session_bytes;
+        let admitting = limits::admission_bytes(demand, self.nodes, node_load.shards);
+        put("memory_gb_per_node", (self.buffer_bytes() + session_bytes).max(admitting) / 1e9, "GB", source);
+        estimates
+    }
 }

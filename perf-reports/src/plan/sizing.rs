@@ -2,18 +2,18 @@
 
 use std::ops::RangeInclusive;
 
-use super::model::{Hardware, Limit, Model, Saturation, Usage};
+use super::demand::{Demand, Topic};
+use super::model::{Limit, Model, Saturation, Usage};
 use super::range::{Range, Scenario};
-use super::tiering::Tiering;
 use super::traffic::Cluster;
-use super::workload::{Protocol, Workload};
+use super::workload::{Load, Protocol, Workload};
 
 /// The maximum number of nodes in a Corelane cluster.
-pub(crate) const NODES_MAX: u32 = 64;
+pub(super) const NODES_MAX: u32 = 64;
 
 /// The usable fraction of a disk. The margin is needed because retention deletes whole segments, and with a
 /// delay.
-pub(crate) const DISK_FILL_MAX: f64 = 0.85;
+pub(super) const DISK_FILL_MAX: f64 = 0.85;
 
 /// The most producers that a plan suggests.
 const PRODUCERS_MAX: f64 = 100_000.0;
@@ -21,86 +21,35 @@ const PRODUCERS_MAX: f64 = 100_000.0;
 /// The share of a record's time that the producers may account for, if the planner chooses their number.
 const PRODUCER_SHARE_MAX: f64 = 0.1;
 
-/// The load on the whole cluster. Rates are per second.
-#[derive(Clone, Debug)]
-pub(crate) struct Demand {
-    pub(super) workload: Workload,
-    /// Whether the number of producers is given. Otherwise, there are as few as can send the ingress.
-    pub(crate) has_fixed_producers: bool,
-    /// Payload bytes received from producers.
-    pub(crate) ingress: f64,
-    /// The fraction of reads that are served from disk rather than memory.
-    pub(crate) cold_share: f64,
-    pub(crate) retention_s: f64,
-    pub(crate) tiering: Option<Tiering>,
-    /// The round-trip time of the network.
-    pub(crate) round_trip_s: f64,
-    pub(crate) scenario: Scenario,
-}
-
-impl Demand {
-    pub(crate) fn in_scenario(&self, scenario: Scenario) -> Self {
-        Self { scenario, ..self.clone() }
-    }
-
-    /// Returns how often each byte is consumed.
-    fn reads(&self) -> f64 {
-        self.workload.fan_out + self.workload.queue_groups
-    }
-
-    /// Returns how often each byte is sent to the bucket. Only leaders upload.
-    fn uploads(&self) -> f64 {
-        self.tiering.map_or(0.0, |_| 1.0)
-    }
-
-    /// Returns how often each byte is read from the bucket, if the cache never has it.
-    fn downloads(&self) -> f64 {
-        self.tiering.map_or(0.0, |tiering| self.reads() * tiering.read_share)
-    }
-
-    /// Returns the total number of partition replicas.
-    fn replicas(&self) -> f64 {
-        self.workload.partitions * self.workload.replicas
-    }
-
-    /// Returns the demand with its replication factor capped at `nodes`, because a node holds at most one
-    /// replica of a partition.
-    fn capped_to(&self, nodes: f64) -> Self {
-        Self {
-            workload: Workload { replicas: self.workload.replicas.min(nodes), ..self.workload },
-            ..self.clone()
-        }
-    }
-
-    /// Returns the fraction of all replicas that the busiest of `nodes` holds. A replica cannot be split
-    /// between nodes.
-    fn busiest_share(&self, nodes: f64) -> f64 {
-        (self.replicas() / nodes).ceil() / self.replicas()
-    }
-}
+/// The search for the headroom covers the factors from its inverse to this one, and ends within 0.5%.
+const HEADROOM_MAX: f64 = 1e6;
+const HEADROOM_STEPS: [f64; 2] = [1.1, 1.005];
 
 /// The resources of one node and their allowed utilization.
 #[derive(Clone, Debug)]
-pub(crate) struct Node {
-    pub(crate) cores: f64,
+pub(super) struct Node {
+    pub(super) cores: f64,
     /// The factor by which the real CPU use may differ from the model's.
-    pub(crate) cpu_error: Range,
-    /// The shards of the profiled broker. The pessimistic scenario scales less than linearly beyond them.
-    pub(crate) profiled_cores: f64,
+    pub(super) cpu_error: Range,
+    /// The shards of a measured node. The pessimistic scenario scales less than linearly beyond them.
+    pub(super) measured_shards: f64,
     /// The factor by which the real disk writes may differ from the model's.
-    pub(crate) disk_error: Range,
-    pub(crate) network_bytes_per_s: f64,
-    pub(crate) disk_bytes: f64,
-    /// The throughput of one disk. If `None`, the profiled disk's throughput is used.
-    pub(crate) disk_bytes_per_s: Option<f64>,
-    pub(crate) disks_max: f64,
-    /// The maximum planned utilization, as a fraction of saturation.
-    pub(crate) load_max: f64,
+    pub(super) disk_error: Range,
+    pub(super) network_bytes_per_s: f64,
+    pub(super) disk_bytes: f64,
+    /// The throughput of one disk.
+    pub(super) write_bytes_per_s: f64,
+    pub(super) read_bytes_per_s: f64,
+    /// Whether the user gave that throughput. Otherwise, it was measured.
+    pub(super) has_given_disk_speed: bool,
+    pub(super) disks_max: f64,
+    /// The maximum planned utilization, as a fraction.
+    pub(super) load_max: f64,
 }
 
 /// A resource that can limit a plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Resource {
+pub(super) enum Resource {
     Cpu,
     /// There are too few partitions or queues to use all the cores that the load needs.
     Partitions,
@@ -112,7 +61,7 @@ pub(crate) enum Resource {
 }
 
 impl Resource {
-    pub(crate) fn label(self, protocol: Protocol) -> &'static str {
+    pub(super) fn label(self, protocol: Protocol) -> &'static str {
         match self {
             Self::Cpu => "CPU",
             Self::Partitions if protocol == Protocol::Amqp => "the number of queues",
@@ -125,166 +74,217 @@ impl Resource {
     }
 }
 
-/// The load on one node from its share of the demand. Network and disk traffic is in bytes per second.
+/// The load on the busiest node. Network and disk traffic is in bytes per second.
 #[derive(Clone, Debug)]
-pub(crate) struct NodeLoad {
-    /// The workload, with the number of producers that the load was computed for.
-    pub(super) workload: Workload,
+pub(super) struct NodeLoad {
+    /// The workload of each topic, with the number of producers that the load was computed for.
+    pub(super) workloads: Vec<Workload>,
+    /// The usage of a cluster in which all nodes are as busy.
     pub(super) usage: Usage,
-    /// The highest throughput of these producers.
-    pub(super) saturation: Saturation,
-    /// The fewest producers that can send the ingress within `load_max`.
-    pub(crate) producers_needed: f64,
-    /// The resource that limits `utilization`.
-    limit: Resource,
+    /// The shards of the node, and thereby the cores that it uses.
+    pub(super) shards: f64,
+    /// The ingress as a fraction of the highest that these producers reach, and what limits that.
+    pub(super) saturation: (f64, &'static str),
+    /// A topic whose producers cannot send its ingress within `load_max`, and how many can.
+    pub(super) lacking_producers: Option<(usize, f64)>,
+    /// The used fraction of each resource. The last is that of the saturation with enough producers.
+    pub(super) shares: [(Resource, f64); 5],
     /// CPU seconds used per second.
-    pub(crate) cpu_cores: f64,
-    /// The load as a fraction of the saturation with enough producers, or of the cores if that is more.
-    pub(crate) utilization: f64,
+    pub(super) cpu_cores: f64,
     /// The number of partition replicas on the node.
-    pub(crate) partitions: f64,
+    pub(super) partitions: f64,
     /// The rate at which the replicas on the node grow.
-    pub(crate) appended: f64,
-    pub(crate) network_in: f64,
-    pub(crate) network_out: f64,
-    pub(crate) disk_written: f64,
-    pub(crate) disk_read: f64,
+    pub(super) appended: f64,
+    pub(super) network_in: f64,
+    pub(super) network_out: f64,
+    pub(super) disk_written: f64,
+    pub(super) disk_read: f64,
     /// Bytes retained on the node.
-    pub(crate) disk_space: f64,
-    /// The number of disks needed. `disk_bottleneck` says which resource determines it.
-    pub(crate) disks: f64,
-    disk_bottleneck: Resource,
+    pub(super) disk_space: f64,
+    pub(super) disks: f64,
+    /// The disks that the load needs, which may be more than the node has, and the resource that determines them.
+    disks_needed: (f64, Resource),
 }
 
 /// The inputs for sizing with one machine type.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Sizing<'a> {
-    pub(crate) model: &'a Model,
-    pub(crate) node: &'a Node,
+pub(super) struct Sizing<'a> {
+    pub(super) model: &'a Model,
+    pub(super) node: &'a Node,
 }
 
 impl Sizing<'_> {
-    /// Computes the load on the busiest of `nodes`, with as few disks as suffice.
-    pub(crate) fn load(&self, demand: &Demand, nodes: f64) -> NodeLoad {
-        let mut disks = 1.0;
-        loop {
-            let node_load = self.load_with(demand, nodes, disks);
-            let lacks_disks = node_load.disks > disks
-                || self.bottleneck(&node_load, disks) == Some(Resource::DiskBandwidth);
-            disks = node_load.disks.max(disks + 1.0);
-            if !lacks_disks || disks > self.node.disks_max {
-                return node_load;
-            }
+    /// Computes the load on the busiest of `nodes`, with as few disks as suffice, or else with as many as help.
+    pub(super) fn load(&self, demand: &Demand, nodes: f64) -> NodeLoad {
+        let mut node_load = self.load_with(demand, nodes, 1.0);
+        while node_load.disks < self.node.disks_max
+            && (node_load.disks_needed.0 > node_load.disks
+                || self.bottleneck(&node_load) == Some(Resource::DiskBandwidth))
+        {
+            let disks = node_load.disks_needed.0.max(node_load.disks + 1.0).min(self.node.disks_max);
+            node_load = self.load_with(demand, nodes, disks);
         }
+        // Every disk has the same number of shards, so another disk can put idle cores to use.
+        let (disks, cores) = (node_load.disks, self.node.cores);
+        if self.bottleneck(&node_load).is_some() && node_load.shards < cores {
+            let more = (disks as u32 + 1..=self.node.disks_max as u32).map(f64::from);
+            let mut loads = more
+                .filter(|more| cores % more < cores % disks)
+                .map(|more| self.load_with(demand, nodes, more));
+            return loads.find(|other| self.bottleneck(other).is_none()).unwrap_or(node_load);
+        }
+        node_load
     }
 
     /// Computes the load on the busiest of `nodes`, each of which has `disks`.
-    pub(crate) fn load_with(&self, requested: &Demand, nodes: f64, disks: f64) -> NodeLoad {
-        let (model, node, demand) = (self.model, self.node, &requested.capped_to(nodes));
-        // Every disk has the same number of shards.
-        let cluster = Cluster { nodes, shards: node.cores - node.cores % disks, disks };
-        let hardware = self.hardware(demand, cluster);
-        let ingress = demand.ingress * demand.busiest_share(nodes);
-        // The model spreads a load evenly, so it gets the rate at which its nodes are as busy as the busiest.
-        let used_nodes = nodes.min(demand.replicas());
-        let rate = ingress * used_nodes / demand.workload.record_bytes;
+    pub(super) fn load_with(&self, requested: &Demand, nodes: f64, disks: f64) -> NodeLoad {
+        // A node holds at most one replica of a partition.
+        let demand = &requested.changed(|topic| topic.workload.replicas = topic.workload.replicas.min(nodes));
+        let (node, cluster) = (self.node, self.cluster(demand, nodes, disks));
+        let (used_nodes, replicas) = (nodes.min(demand.replicas()), demand.workload().replicas);
+        let (ingress, egress) =
+            (demand.busiest(nodes, |topic| topic.ingress), demand.busiest(nodes, Topic::egress));
+        // Only leaders upload to the bucket, and its cache is assumed never to have what consumers read from it.
+        let (uploads, read_share) = demand.tiering.map_or((0.0, 0.0), |tiering| (1.0, tiering.read_share));
+        let network_in = ingress * replicas + egress * read_share;
+        let network_out = egress + ingress * (replicas - 1.0 + uploads);
+        let network_share = network_in.max(network_out) / node.network_bytes_per_s;
+
+        // The model spreads a load evenly, so it gets the rates at which its nodes are as busy as the busiest.
+        let skew = ingress * used_nodes / demand.ingress();
+        let streams: Vec<Stream> = demand
+            .topics
+            .iter()
+            .map(|topic| {
+                // A transfer to or from the bucket counts as one more consumer.
+                let fan_out = topic.workload.fan_out + uploads + topic.egress() / topic.ingress * read_share;
+                self.stream(
+                    &Topic {
+                        workload: Workload { fan_out, ..topic.workload },
+                        ingress: topic.ingress * skew,
+                        ..*topic
+                    },
+                    &cluster,
+                )
+            })
+            .collect();
+        let usage = self.model.usage(&streams.iter().map(|stream| stream.load).collect::<Vec<_>>(), &cluster);
         let cpu_error = node.cpu_error.at(demand.scenario);
-        // A transfer to or from the bucket counts as one more consumer.
-        let fan_out = demand.workload.fan_out + demand.uploads() + demand.downloads();
-        let mut workload = Workload { fan_out, ..demand.workload };
-        let saturation_with =
-            |producers| model.saturation(&Workload { producers, ..workload }, cluster, &hardware);
-        let (producers_needed, best) = search_producers(demand, rate / node.load_max, saturation_with);
-        let producers = if demand.has_fixed_producers { workload.producers } else { producers_needed };
-        let saturation = saturation_with(producers);
-        workload.producers = producers;
-        let usage = model.usage(&workload, cluster, rate);
-        let cpu_cores = usage.cpu_cores / used_nodes * cpu_error * hardware.scaling_loss(node.cores);
-        let (cpu_share, saturation_share) = (cpu_cores / node.cores, rate / best.records_per_s * cpu_error);
+        let cpu_cores = usage.cpu_cores / used_nodes * cpu_error;
+        let (own_share, own_limit) = saturation_share(&streams, |stream| stream.saturation);
+        let (best_share, best_limit) = saturation_share(&streams, |stream| stream.best);
+        let partitions = (demand.replicas() / nodes).ceil();
+        let throughput = match best_limit {
+            Limit::Disk => Resource::DiskBandwidth,
+            Limit::InFlight | Limit::Clients => Resource::Producers,
+            Limit::Shard
+                if demand
+                    .topics
+                    .iter()
+                    .any(|topic| topic.workload.all_replicas() < nodes * cluster.shards) =>
+            {
+                Resource::Partitions
+            }
+            Limit::Shard | Limit::Cores => Resource::Cpu,
+        };
 
         let disk_written = usage.disk_bytes_per_s / used_nodes * node.disk_error.at(demand.scenario);
-        let disk_read = ingress * (demand.reads() * demand.cold_share + demand.uploads());
-        let replicas = (demand.replicas() / nodes).ceil();
-        let appended = usage.stored_bytes_per_s / used_nodes * workload.replicas;
-        let disk_space = demand.tiering.map_or(appended * demand.retention_s, |tiering| {
-            tiering.local_bytes(appended, replicas, demand.retention_s)
-        });
-        let disks_for_bandwidth = (disk_written / self.write_bytes_per_s()
-            + disk_read / node.disk_bytes_per_s.unwrap_or(model.disk.read_bytes_per_s))
-            / node.load_max;
-        let disks_for_space = disk_space / (node.disk_bytes * DISK_FILL_MAX);
-        // A replica is on one disk, so the result is infinite if a single replica needs more than that.
-        let replicas_per_disk = (replicas / disks_for_bandwidth.max(disks_for_space)).floor();
+        let disk_read = egress * demand.cold_share + ingress * uploads;
+        let disk_busy = disk_written / node.write_bytes_per_s + disk_read / node.read_bytes_per_s;
+        let appended = usage.stored_bytes_per_s / used_nodes;
+        let retained = |topic: &Topic| {
+            let bytes_per_s = topic.ingress * appended / ingress;
+            demand.tiering.map_or(bytes_per_s * topic.retention_s, |tiering| {
+                tiering.local_bytes(bytes_per_s, topic.workload.all_replicas(), topic.retention_s)
+            })
+        };
+        let disk_space = demand.busiest(nodes, retained);
+        let for_space = demand.disks(nodes, disk_space, node.disk_bytes * DISK_FILL_MAX, retained);
+        let for_bandwidth = demand.disks(nodes, disk_busy, node.load_max, |topic| topic.ingress);
+        let lacks_producers = |stream: &Stream| stream.producers_needed > stream.load.workload.producers;
         NodeLoad {
-            workload,
+            workloads: streams.iter().map(|stream| stream.load.workload).collect(),
             usage,
-            saturation,
-            producers_needed,
-            limit: match best.limit {
-                _ if cpu_share > saturation_share => Resource::Cpu,
-                Limit::Disk => Resource::DiskBandwidth,
-                Limit::InFlight | Limit::Clients => Resource::Producers,
-                Limit::Shard if replicas < cluster.shards => Resource::Partitions,
-                Limit::Shard | Limit::Cores => Resource::Cpu,
+            shards: cluster.shards,
+            saturation: if network_share > own_share * cpu_error {
+                (network_share, "the network")
+            } else {
+                (own_share * cpu_error, own_limit.label())
             },
+            lacking_producers: streams
+                .iter()
+                .position(lacks_producers)
+                .map(|index| (index, streams[index].producers_needed)),
+            shares: [
+                (Resource::Cpu, cpu_cores / cluster.shards),
+                (Resource::Network, network_share),
+                (Resource::DiskBandwidth, disk_busy / disks),
+                (Resource::DiskSpace, disk_space / (disks * node.disk_bytes)),
+                (throughput, best_share * cpu_error),
+            ],
             cpu_cores,
-            utilization: saturation_share.max(cpu_share),
-            partitions: replicas,
+            partitions,
             appended,
-            network_in: ingress * (workload.replicas + demand.downloads()),
-            network_out: ingress * (demand.reads() + workload.replicas - 1.0 + demand.uploads()),
+            network_in,
+            network_out,
             disk_written,
             disk_read,
             disk_space,
-            disks: (replicas / replicas_per_disk).ceil().max(disks),
-            disk_bottleneck: if disks_for_space > disks_for_bandwidth {
-                Resource::DiskSpace
+            disks,
+            disks_needed: if for_space > for_bandwidth {
+                (for_space, Resource::DiskSpace)
             } else {
-                Resource::DiskBandwidth
+                (for_bandwidth, Resource::DiskBandwidth)
             },
         }
     }
 
-    fn write_bytes_per_s(&self) -> f64 {
-        self.node.disk_bytes_per_s.unwrap_or(self.model.disk.write_bytes_per_s)
-    }
-
-    fn hardware(&self, demand: &Demand, cluster: Cluster) -> Hardware {
-        let is_pessimistic = demand.scenario == Scenario::Pessimistic;
-        Hardware {
-            broker_cores: cluster.nodes * self.node.cores,
-            client_cores: f64::INFINITY,
-            disk_bytes_per_s: (cluster.nodes * cluster.disks).min(demand.replicas())
-                * self.write_bytes_per_s(),
+    fn cluster(&self, demand: &Demand, nodes: f64, disks: f64) -> Cluster {
+        let (node, is_pessimistic) = (self.node, demand.scenario == Scenario::Pessimistic);
+        Cluster {
+            disks,
+            disk_bytes_per_s: node.has_given_disk_speed.then_some(node.write_bytes_per_s),
             round_trip_s: demand.round_trip_s,
-            linear_cores: if is_pessimistic { self.node.profiled_cores } else { f64::INFINITY },
+            linear_shards: if is_pessimistic { node.measured_shards } else { f64::INFINITY },
+            // Every disk has the same number of shards.
+            ..Cluster::new(nodes, node.cores - node.cores % disks)
         }
     }
 
-    /// Returns the first resource of a node that exceeds its limit, or `None` if all suffice. The node may have up
-    /// to `disks` disks.
-    pub(crate) fn bottleneck(&self, node_load: &NodeLoad, disks: f64) -> Option<Resource> {
-        let network = node_load.network_in.max(node_load.network_out);
-        if node_load.utilization > self.node.load_max {
-            Some(node_load.limit)
-        } else if network > self.node.network_bytes_per_s * self.node.load_max {
-            Some(Resource::Network)
-        } else if node_load.disks > disks {
-            Some(node_load.disk_bottleneck)
-        } else {
-            None
-        }
+    /// Finds the producers of a topic, and how much they can send if the topic has the cluster to itself.
+    fn stream(&self, topic: &Topic, cluster: &Cluster) -> Stream {
+        let records_per_s = topic.ingress / topic.workload.record_bytes;
+        let saturation =
+            |producers| self.model.saturation(&Workload { producers, ..topic.workload }, cluster);
+        let (producers_needed, best) =
+            search_producers(topic, records_per_s / self.node.load_max, saturation);
+        let producers = if topic.has_fixed_producers { topic.workload.producers } else { producers_needed };
+        let load = Load { workload: Workload { producers, ..topic.workload }, records_per_s };
+        Stream { load, producers_needed, saturation: saturation(producers), best }
+    }
+
+    /// Returns the resource of a node that is furthest beyond its limit, or `None` if all suffice.
+    pub(super) fn bottleneck(&self, node_load: &NodeLoad) -> Option<Resource> {
+        let excess = |(resource, share): (Resource, f64)| {
+            (
+                resource,
+                share / if resource == Resource::DiskSpace { DISK_FILL_MAX } else { self.node.load_max },
+            )
+        };
+        let worst = node_load.shares.map(excess).into_iter().max_by(|a, b| a.1.total_cmp(&b.1));
+        let (disks_needed, disk_resource) = node_load.disks_needed;
+        let exceeded = worst.filter(|worst| worst.1 > 1.0).map(|worst| worst.0);
+        exceeded.or((disks_needed > node_load.disks).then_some(disk_resource))
     }
 
     /// Returns the smallest sufficient node count within `allowed`, or else the resource that is the
     /// bottleneck.
-    pub(crate) fn min_nodes(&self, demand: &Demand, allowed: RangeInclusive<u32>) -> Result<u32, Resource> {
+    pub(super) fn min_nodes(&self, demand: &Demand, allowed: RangeInclusive<u32>) -> Result<u32, Resource> {
         let mut bottleneck = Resource::Cpu;
         // Nodes beyond the number of replicas would be idle.
         let max_useful = (demand.replicas() as u32).max(*allowed.start()).min(*allowed.end());
         for nodes in *allowed.start()..=max_useful {
-            let node_load = self.load(demand, f64::from(nodes));
-            match self.bottleneck(&node_load, self.node.disks_max) {
+            match self.bottleneck(&self.load(demand, f64::from(nodes))) {
                 None => return Ok(nodes),
                 Some(resource) => bottleneck = resource,
             }
@@ -292,25 +292,48 @@ impl Sizing<'_> {
         Err(if max_useful < *allowed.end() { Resource::Partitions } else { bottleneck })
     }
 
-    /// Returns the factor by which the ingress can grow on the given nodes and disks, in steps of 1%, and the
-    /// resource that limits it.
-    pub(crate) fn headroom(&self, demand: &Demand, nodes: f64, disks: f64) -> (f64, Resource) {
+    /// Returns the highest multiple of the ingress that the given nodes and disks carry, which is below 1 if they do
+    /// not suffice, and the resource that runs out first.
+    pub(super) fn headroom(&self, demand: &Demand, nodes: f64, disks: f64) -> (f64, Resource) {
+        let exceeded = |factor: f64| {
+            let node_load = self.load_with(&demand.changed(|topic| topic.ingress *= factor), nodes, disks);
+            self.bottleneck(&node_load).or(node_load.lacking_producers.map(|_| Resource::Producers))
+        };
         let mut factor = 1.0;
-        loop {
-            let next = factor * 1.01;
-            let grown = Demand { ingress: demand.ingress * next, ..demand.clone() };
-            let node_load = self.load_with(&grown, nodes, disks);
-            match self.bottleneck(&node_load, disks) {
-                Some(resource) => return (factor, resource),
-                None if node_load.producers_needed > node_load.workload.producers => {
-                    return (factor, Resource::Producers);
-                }
-                // Bound the search.
-                None if next > 1e6 => return (factor, Resource::Cpu),
-                None => factor = next,
+        while exceeded(factor).is_some() && factor > 1.0 / HEADROOM_MAX {
+            factor /= HEADROOM_STEPS[0];
+        }
+        for step in HEADROOM_STEPS {
+            while exceeded(factor * step).is_none() && factor < HEADROOM_MAX {
+                factor *= step;
             }
         }
+        (factor, exceeded(factor * HEADROOM_STEPS[1]).unwrap_or(Resource::Cpu))
     }
+}
+
+/// The load of one topic, and the limits of its throughput.
+struct Stream {
+    load: Load,
+    /// The fewest producers that can send the load within `load_max`.
+    producers_needed: f64,
+    saturation: Saturation,
+    /// The saturation with enough producers.
+    best: Saturation,
+}
+
+/// Returns the load as a fraction of its saturation, and the limit: that of one topic, or of what all share.
+fn saturation_share(streams: &[Stream], saturation: impl Fn(&Stream) -> Saturation) -> (f64, Limit) {
+    let sum = |seconds: fn(Saturation) -> f64| -> f64 {
+        streams.iter().map(|stream| stream.load.records_per_s * seconds(saturation(stream))).sum()
+    };
+    let (disk, cores) = (sum(|each| each.disk_s), sum(|each| each.cores_s));
+    let shared = (disk + cores, if disk > cores { Limit::Disk } else { Limit::Cores });
+    let own = streams.iter().map(|stream| {
+        let Saturation { records_per_s, limit, .. } = saturation(stream);
+        (stream.load.records_per_s / records_per_s, limit)
+    });
+    own.fold(shared, |worst, next| if next.0 >= worst.0 { next } else { worst })
 }
 
 /// Returns the fewest producers that reach `records_per_s`, and the best saturation that adding producers gives.
@@ -318,18 +341,18 @@ impl Sizing<'_> {
 ///
 /// A given number is raised only while the producers are the limit. Otherwise the broker needs more resources.
 fn search_producers(
-    demand: &Demand,
+    topic: &Topic,
     records_per_s: f64,
     saturation: impl Fn(f64) -> Saturation,
 ) -> (f64, Saturation) {
     let wants_more = |last: Saturation| {
-        if demand.has_fixed_producers {
+        if topic.has_fixed_producers {
             last.limit.is_of_producers()
         } else {
             last.producer_share > PRODUCER_SHARE_MAX
         }
     };
-    let mut producers = demand.workload.producers;
+    let mut producers = topic.workload.producers;
     let mut next = saturation(producers);
     let (mut needed, mut best) = (producers, next);
     while producers < PRODUCERS_MAX && wants_more(next) {

@@ -1,49 +1,60 @@
-//! Tests of the model and of plans. They use the bundled profile, and hold for any recording of a real machine.
+//! Tests of the model and of plans, with the bundled profile. Those with the bundled run are in [`trial`].
 
+mod trial;
+
+use std::path::Path;
 use std::sync::LazyLock;
 
 use clap::Parser;
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::model::{Hardware, Limit, Model};
-use super::traffic::{Cluster, Pace, Traffic};
+use super::model::{Limit, Model};
+use super::traffic::{Cluster, Pace, Placed, Traffic};
 use super::validate::Metric;
-use super::workload::Workload;
-use super::{PlanError, Profile, Requirements, compute_plan, fit_and_validate};
+use super::workload::{Client, Load, Workload};
+use super::{Calibration, PlanError, Profile, Requirements, compute_plan};
 use crate::args::{Arguments, Command};
 
-static PROFILE: LazyLock<Profile> =
-    LazyLock::new(|| serde_json::from_str(include_str!("../../reports/profile/profile.json")).unwrap());
+const PROFILE_TEXT: &str = include_str!("../../reports/profile/profile.json");
+static PROFILE: LazyLock<Calibration> = LazyLock::new(|| Calibration::new(read(PROFILE_TEXT).unwrap()));
 
-const NODE: Cluster = Cluster { nodes: 1.0, shards: 16.0, disks: 1.0 };
-const HARDWARE: Hardware = Hardware {
-    broker_cores: 16.0,
-    client_cores: f64::INFINITY,
-    disk_bytes_per_s: 1e10,
-    round_trip_s: 0.0,
-    linear_cores: f64::INFINITY,
-};
+const NODE: Cluster = Cluster { disk_bytes_per_s: Some(1e10), ..Cluster::new(1.0, 16.0) };
+
+fn read(text: &str) -> Result<Profile, String> {
+    Profile::parse(Path::new("file.json"), text).map_err(|error| error.to_string())
+}
 
 /// Parses the options of `plan`. The required ones have defaults here.
-fn requirements(options: &str) -> Requirements {
+fn parse(options: &str) -> Result<Requirements, String> {
     let defaults = [("--ingress", "50"), ("--retention", "1h"), ("--disk", "20TB")];
     let missing = defaults.into_iter().filter(|(name, _)| !options.split(' ').any(|word| word == *name));
     let words = ["perf-reports", "plan", "--profile", "p"].into_iter().chain(options.split_whitespace());
-    let arguments = Arguments::parse_from(words.chain(missing.flat_map(<[&str; 2]>::from)));
-    let Command::Plan(args) = arguments.command else { panic!("expected the plan command") };
-    crate::commands::requirements(&args).unwrap()
+    let arguments = Arguments::try_parse_from(words.chain(missing.flat_map(<[&str; 2]>::from)));
+    let Command::Plan(args) = arguments.map_err(|error| error.to_string())?.command else {
+        panic!("expected plan")
+    };
+    Ok(args.requirements)
 }
 
 fn workload(options: &str) -> Workload {
-    requirements(options).workload()
+    *parse(options).unwrap().demand(Client::Java).unwrap().workload()
 }
 
-fn model() -> Model {
-    Model::fit(&PROFILE).unwrap()
+fn traffic(options: &str, cluster: &Cluster, records_per_s: f64, pace: Pace) -> Traffic {
+    let load = Load { workload: workload(options), records_per_s };
+    Traffic::new(&[Placed { load, is_spread: false }], cluster, pace)
+}
+
+fn model() -> &'static Model {
+    &PROFILE.model
+}
+
+fn plan_from(calibration: &Calibration, options: &str) -> Result<Value, PlanError> {
+    compute_plan(calibration, &parse(options).unwrap()).map(|plan| plan.json())
 }
 
 fn plan(options: &str) -> Value {
-    compute_plan(&PROFILE, &requirements(options)).unwrap().json()
+    plan_from(&PROFILE, options).unwrap()
 }
 
 fn figure(plan: &Value, name: &str) -> f64 {
@@ -51,7 +62,7 @@ fn figure(plan: &Value, name: &str) -> f64 {
 }
 
 fn infeasible_reason(options: &str) -> String {
-    match compute_plan(&PROFILE, &requirements(options)) {
+    match plan_from(&PROFILE, options) {
         Err(PlanError::Infeasible(message)) => message,
         other => panic!("{other:?}"),
     }
@@ -64,24 +75,24 @@ fn assert_near(found: f64, expected: f64) {
 
 #[test]
 fn median_errors_are_at_most_15_percent_on_ten_workloads() {
-    let (_, validation) = fit_and_validate(&PROFILE).unwrap();
     for metric in Metric::ALL {
-        let errors = validation.errors(metric, None);
+        let errors = PROFILE.validation.errors(metric, None);
         assert!(errors.count >= 10 && errors.median.unwrap() <= 0.15, "{metric:?}: {:?}", errors.median);
     }
 }
 
 #[test]
 fn predictions_do_not_depend_on_held_out_measurements() {
-    let mut altered = PROFILE.clone();
-    for run in &mut altered.runs {
-        if PROFILE.workloads.iter().any(|named| named.held_out && named.name == run.workload) {
-            (run.cpu_s, run.client_cpu_s, run.disk_bytes) = (run.cpu_s * 3.0, 1.0, run.disk_bytes * 3.0);
-            run.records *= if run.rate.is_none() { 3.0 } else { 1.0 };
+    let mut altered = PROFILE.profile.clone();
+    for case in altered.cases.iter_mut().filter(|case| case.is_held_out) {
+        for sample in &mut case.samples {
+            (sample.cpu_cores, sample.client_cores) = (sample.cpu_cores * 3.0, 1.0);
+            sample.disk_bytes_per_s = sample.disk_bytes_per_s.map(|bytes| bytes * 3.0);
+            sample.records_per_s *= if case.is_saturated { 3.0 } else { 1.0 };
         }
     }
-    let [original, altered] = [&*PROFILE, &altered].map(|profile| fit_and_validate(profile).unwrap().1);
-    for (original, altered) in original.predictions.iter().zip(&altered.predictions) {
+    let altered = Calibration::new(altered).validation;
+    for (original, altered) in PROFILE.validation.predictions.iter().zip(&altered.predictions) {
         assert_eq!(original.predicted.to_bits(), altered.predicted.to_bits(), "{}", original.name);
         assert_near(altered.measured, original.measured * 3.0);
     }
@@ -89,21 +100,43 @@ fn predictions_do_not_depend_on_held_out_measurements() {
 
 #[test]
 fn incomplete_or_invalid_profile_is_rejected() {
-    for (part, expected) in [("mqtt", "runs of MQTT"), ("tls", "runs of TLS")] {
-        let mut profile = PROFILE.clone();
-        profile.runs.retain(|run| !run.workload.contains(part));
-        assert!(Model::fit(&profile).unwrap_err().contains(expected));
+    let mut file: Value = serde_json::from_str(PROFILE_TEXT).unwrap();
+    file["runs"].as_array_mut().unwrap().retain(|run| run["workload"].as_str().unwrap().starts_with("amqp"));
+    let calibration = Calibration::new(read(&file.to_string()).unwrap());
+    for (options, expected) in [("--protocol mqtt", "no runs of MQTT"), ("", "calibration.toml")] {
+        let result = plan_from(&calibration, options);
+        assert!(
+            matches!(&result, Err(PlanError::Profile(reason)) if reason.contains(expected)),
+            "{result:?}"
+        );
     }
-    let mut profile = PROFILE.clone();
-    profile.runs[0].seconds = 0.0;
-    assert!(profile.check().unwrap_err().starts_with("seconds of a run"));
+    file["runs"][0]["seconds"] = json!(0);
+    assert!(read(&file.to_string()).unwrap_err().contains("the rate of \"amqp"));
+}
+
+#[test]
+fn invalid_options_are_rejected() {
+    for bad in
+        ["--retention 7", "--load-max 120", "--partitions 1.5", "--ingress 0", "--nodes 0", "--nodes 65"]
+    {
+        assert!(parse(bad).is_err(), "{bad}");
+    }
+    assert!(parse("--topic partitions=1.5").unwrap_err().contains("expected a positive integer"));
+    assert!(parse("--topic tls").unwrap_err().contains("unexpected argument '--tls'"));
+    for (options, expected) in [
+        ("--nodes 2 --replicas 2", "need --nodes 3 or more"),
+        ("--protocol mqtt --topic ingress=1", "--topic applies only to Kafka"),
+    ] {
+        let result = plan_from(&PROFILE, options);
+        assert!(matches!(&result, Err(PlanError::Input(reason)) if reason.contains(expected)), "{result:?}");
+    }
 }
 
 #[test]
 fn linger_and_batch_size_determine_the_requests() {
-    let traffic = |options, records_per_s| {
-        Traffic::new(&workload(options), NODE, Pace::Steady { records_per_s, round_s: 1e-6 }, false)
-    };
+    let saturated = |options| traffic(options, &NODE, 1.0, Pace::Saturated).requests;
+    let traffic =
+        |options, records_per_s| traffic(options, &NODE, records_per_s, Pace::Steady { round_s: 1e-6 });
     // The first record waits 5 ms, in which five more arrive.
     assert_near(traffic("", 1000.0).requests, 1000.0 / 6.0);
     // Fifteen records fill a batch before that.
@@ -114,19 +147,50 @@ fn linger_and_batch_size_determine_the_requests() {
     let single = traffic("--linger 0", 100.0);
     assert_near(single.stored_bytes + single.padding_bytes, 100.0 * 4096.0);
     // A backlog fills one batch per partition, up to 1 MiB.
-    let saturated = |options| Traffic::new(&workload(options), NODE, Pace::Saturated, false).requests;
     assert_near(saturated("--partitions 6"), 1.0 / (6.0 * 15.0));
     assert_near(saturated("--partitions 600"), 1.0 / (67.0 * 15.0));
 }
 
 #[test]
 fn commits_are_shared_once_messages_arrive_faster_than_rounds() {
-    let queue = workload("--protocol amqp --queues 1");
-    let commits = |records_per_s| {
-        Traffic::new(&queue, NODE, Pace::Steady { records_per_s, round_s: 1e-3 }, false).commits
+    let commits = |options, shards, records_per_s| {
+        traffic(options, &Cluster { shards, ..NODE }, records_per_s, Pace::Steady { round_s: 1e-3 }).commits
     };
-    assert_near(commits(100.0), 100.0);
-    assert_near(commits(50_000.0), 1000.0);
+    assert_near(commits("--protocol amqp --queues 1", 16.0, 100.0), 100.0);
+    assert_near(commits("--protocol amqp --queues 1", 16.0, 50_000.0), 1000.0);
+    // Topics take a shard each, and share it once there are more of them.
+    assert_near(commits("--topics 4 --producers 50 --linger 0", 16.0, 50_000.0), 4000.0);
+    assert_near(commits("--topics 4 --producers 50 --linger 0", 2.0, 50_000.0), 2000.0);
+}
+
+#[test]
+fn commit_is_pushed_to_each_node_that_follows_one_of_its_partitions() {
+    let pushes_per_request = |options| {
+        let found = traffic(options, &Cluster::new(9.0, 1.0), 1e5, Pace::Steady { round_s: 1e-6 });
+        found.pushes / found.requests
+    };
+    assert_near(pushes_per_request("--replicas 3 --partitions 900 --linger 0"), 2.0);
+    assert_near(pushes_per_request("--replicas 3 --partitions 900 --keyed"), 8.0);
+}
+
+#[test]
+fn busy_shard_skips_the_page_cache_unless_readers_lag() {
+    let cached = |options, records_per_s| {
+        let found = traffic(options, &NODE, records_per_s, Pace::Steady { round_s: 1e-3 });
+        (found.cached_bytes / found.stored_bytes).round() as u32
+    };
+    assert_eq!([cached("", 5000.0), cached("", 50_000.0), cached("--cold 10", 50_000.0)], [1, 0, 1]);
+}
+
+#[test]
+fn disk_that_lacks_bandwidth_stores_large_batches_once() {
+    let slow = Cluster { disk_bytes_per_s: Some(1e7), ..NODE };
+    let stored = |options| {
+        let topic = workload(options);
+        model().saturation(&topic, &slow).records_per_s * topic.record_bytes / 1e7
+    };
+    assert!((0.8..1.0).contains(&stored("")), "{}", stored(""));
+    assert!(stored("--record 300 --batch 300") < 0.5 && stored("--partitions 5000") < 0.5);
 }
 
 #[test]
@@ -134,8 +198,9 @@ fn topic_is_packed_on_one_shard_per_disk_until_it_saturates_them() {
     let (model, topic) =
         (model(), workload("--record 100 --batch 100 --keyed --partitions 12 --producers 50"));
     let shards = |topic: &Workload, disks, rate| {
-        let usage = model.usage(topic, Cluster { disks, ..NODE }, rate);
-        (usage.shards as u32, usage.is_spread)
+        let usage =
+            model.usage(&[Load { workload: *topic, records_per_s: rate }], &Cluster { disks, ..NODE });
+        (usage.traffic.shards as u32, usage.is_spread)
     };
     assert_eq!(shards(&topic, 1.0, 100.0), (1, false));
     assert_eq!(shards(&topic, 4.0, 100.0), (4, false));
@@ -147,24 +212,24 @@ fn topic_is_packed_on_one_shard_per_disk_until_it_saturates_them() {
 fn spreading_lifts_the_limit_of_one_shard() {
     let topic = workload("--record 100 --batch 100 --keyed --partitions 16 --producers 500");
     let (model, one_shard) = (model(), Cluster { shards: 1.0, ..NODE });
-    let packed = model.saturation(&topic, one_shard, &HARDWARE);
-    assert_eq!(packed.limit, Limit::Shard);
-    assert!(model.saturation(&topic, NODE, &HARDWARE).records_per_s > 1.5 * packed.records_per_s);
+    let packed = model.saturation(&topic, &one_shard);
+    assert!(matches!(packed.limit, Limit::Shard | Limit::Cores));
+    assert!(model.saturation(&topic, &NODE).records_per_s > 1.5 * packed.records_per_s);
 }
 
 #[test]
 fn requests_in_flight_limit_a_producer_on_a_slow_network_or_disk() {
-    let mut model = model();
-    let distant = Hardware { round_trip_s: 0.1, ..HARDWARE };
-    let rate = |model: &Model, options, hardware| {
-        let saturation = model.saturation(&workload(options), NODE, hardware);
+    let mut model = Calibration::new(PROFILE.profile.clone()).model;
+    let distant = Cluster { round_trip_s: 0.1, ..NODE };
+    let rate = |model: &Model, options, cluster| {
+        let saturation = model.saturation(&workload(options), cluster);
         assert_eq!(saturation.limit, Limit::InFlight);
         saturation.records_per_s
     };
     assert_near(rate(&model, "--partitions 1", &distant), 5.0 * 15.0 / 0.1);
     assert_near(rate(&model, "--protocol mqtt --producers 3", &distant), 3.0 / 0.1);
-    model.disk.sync_p50_ms = 50.0;
-    assert_near(rate(&model, "--partitions 2 --in-flight 1", &HARDWARE), 2.0 * 15.0 / 0.05);
+    model.disk.sync_p50_ms = Some(50.0);
+    assert_near(rate(&model, "--partitions 2 --in-flight 1", &NODE), 2.0 * 15.0 / 0.05);
 }
 
 #[test]
@@ -186,8 +251,9 @@ fn cpu_follows_the_load_and_the_features() {
     let busy = |options: &str| figure(&plan(&format!("--cores 8 {options}")), "cpu_cores_busy");
     let base = busy("");
     assert!(busy("--ingress 1") < base / 2.0);
-    for options in ["--tls", "--fan-out 3", "--fan-out 1 --queue-groups 1", "--replicas 3", "--protocol amqp"]
-    {
+    // Two nodes survive, and each stores every record.
+    assert!(2.0 * busy("--replicas 3") > 1.5 * base);
+    for options in ["--tls", "--fan-out 3", "--fan-out 1 --queue-groups 1", "--protocol amqp"] {
         assert!(busy(options) > base * 1.02, "{options}");
     }
 }
@@ -198,7 +264,7 @@ fn chooses_fewest_and_then_smallest_machines() {
         // 10 MB/s for ten days is 8.7 TB.
         (
             "--disk 4TB --disks-max 8",
-            "One machine with 4 cores, 3 × 4 TB and 1 Gbit/s; disk space is the bottleneck.",
+            "One machine with 4 cores, 3 × 4 TB and 1 Gbit/s; disk space runs out first.",
         ),
         ("--disk 4TB", "Three machines with 2 cores, 4 TB and 1 Gbit/s each; disk space"),
         // Each of the two surviving nodes stores one replica, not one and a half.
@@ -239,9 +305,9 @@ fn infeasible_plan_names_the_cause_and_a_remedy() {
 #[test]
 fn plan_lists_where_it_exceeds_the_measurements() {
     assert_eq!(plan("--ingress 1")["figures"]["cpu_cores_busy"]["source"], "measured");
-    let large = plan("--record 1MB --fan-out 6 --replicas 3 --cores 1024");
+    let large = plan("--record 1MB --fan-out 6 --replicas 5 --cores 1024");
     let reasons = large["extrapolated_because"].to_string();
-    for part in ["3 nodes", "1024 cores per node", "record bytes: 1,000,000", "fan-out: 6"] {
+    for part in ["5 nodes", "1024 shards per node", "record bytes: 1,000,000", "fan-out: 6"] {
         assert!(reasons.contains(part), "{part} in {reasons}");
     }
     let cpu = &large["figures"]["cpu_cores_busy"];
@@ -252,7 +318,7 @@ fn plan_lists_where_it_exceeds_the_measurements() {
 fn mqtt_sessions_take_memory() {
     let with = |sessions| plan(&format!("--protocol mqtt --ingress 1 --cores 2 --sessions {sessions}"));
     let added_gb = figure(&with(850_000), "memory_gb_per_node") - figure(&with(1), "memory_gb_per_node");
-    assert_near(added_gb * 1e9, 850_000.0 * PROFILE.mqtt_session_bytes);
+    assert_near(added_gb * 1e9, 850_000.0 * PROFILE.profile.mqtt_session_bytes);
     assert!(with(850_000)["behavior"].to_string().contains("at least 10 GiB"));
 }
 
@@ -285,19 +351,19 @@ fn more_cores_never_raise_the_upper_end_of_the_machines() {
 fn scaling_loss_slows_parallel_cpu_work_but_not_the_disk() {
     let (model, topic) =
         (model(), workload("--record 100 --batch 100 --keyed --partitions 16 --producers 500"));
-    let slowdown = |hardware: Hardware| {
-        let rate = |linear_cores| model.saturation(&topic, NODE, &Hardware { linear_cores, ..hardware });
+    let slowdown = |cluster: Cluster| {
+        let rate = |linear_shards| model.saturation(&topic, &Cluster { linear_shards, ..cluster });
         rate(16.0).records_per_s / rate(2.0).records_per_s
     };
-    assert!(slowdown(HARDWARE) > 1.3);
-    assert_near(slowdown(Hardware { disk_bytes_per_s: 1e5, ..HARDWARE }), 1.0);
+    assert!(slowdown(NODE) > 1.3);
+    assert_near(slowdown(Cluster { disk_bytes_per_s: Some(1e5), ..NODE }), 1.0);
 }
 
 #[test]
 fn producers_are_blamed_only_if_they_are_the_limit() {
     let plan = plan("--ingress 10 --producers 20 --disk-speed 100MB/s");
     assert_eq!(plan["bottleneck"], "disk bandwidth");
-    assert!(plan["behavior"][0].as_str().unwrap().ends_with("limited mostly by disk."));
+    assert!(plan["behavior"][0].as_str().unwrap().contains("limited mostly by disk."));
     for producers in ["", "--producers 50"] {
         let options = "--protocol amqp --queues 1 --ingress 300 --disk-speed 100GB/s";
         let message = infeasible_reason(&format!("{options} {producers}"));
@@ -308,7 +374,7 @@ fn producers_are_blamed_only_if_they_are_the_limit() {
 #[test]
 fn partitions_and_queues_take_the_memory_that_admits_them() {
     for (options, unit, many) in
-        [("--partitions", "partitions", 524_288), ("--protocol amqp --queues", "queues", 74_898)]
+        [("--fan-out 0 --partitions", "partitions", 524_288), ("--protocol amqp --queues", "queues", 74_898)]
     {
         let with = |count| plan(&format!("--ingress 100kB/s --replicas 3 --cores 2 {options} {count}"));
         assert_near(figure(&with(many), "memory_gb_per_node"), 8.59);
@@ -351,27 +417,72 @@ fn stated_disk_speed_keeps_the_plan() {
 }
 
 #[test]
-fn spread_runs_are_fitted_with_all_their_shards() {
-    // Each run is spread evenly over 16 shards, which together use half of the broker's CPU time.
-    let mut profile = Profile { shards: 16.0, ..PROFILE.clone() };
-    for run in &mut profile.runs {
-        let named = PROFILE.workloads.iter().find(|named| named.name == run.workload).unwrap();
-        let shards = named.workload.partitions.min(16.0);
-        (run.spread, run.shard_cpu_s) = (true, vec![run.cpu_s / 2.0 / shards]);
-    }
-    let model = Model::fit(&profile).unwrap();
-    let topic = workload("--record 100 --batch 100 --keyed --partitions 16 --producers 50");
-    let rates = std::iter::successors(Some(100.0), |rate| Some(rate * 1.02)).take(1000);
-    let packed = rates.map(|rate| model.usage(&topic, NODE, rate)).take_while(|usage| !usage.is_spread);
-    // A packed topic then keeps its shard 80% busy when the broker uses 1.6 cores.
-    assert_near(packed.last().unwrap().cpu_cores * 1.01, 1.6);
+fn cores_without_a_shard_do_not_count() {
+    // Twelve disks leave four of the cores without a shard.
+    let options = "--ingress 600 --retention 3d --replicas 3 --fan-out 3 --tls --disk 15.36TB --disks-max 12";
+    let fixed = plan(&format!("{options} --nodes 5 --cores 16"));
+    assert_near(figure(&fixed, "shards_per_node"), 12.0);
+    assert_near(figure(&fixed, "cpu_utilization"), figure(&fixed, "cpu_cores_busy") / 12.0 * 100.0);
+    let chosen = plan(options);
+    assert!(figure(&chosen, "cpu_cores_busy") <= 0.7 * figure(&chosen, "shards_per_node"));
 }
 
 #[test]
-fn case_keeps_the_runs_with_its_usual_layout() {
-    let mut profile = PROFILE.clone();
-    for (index, run) in profile.runs.iter_mut().enumerate() {
-        run.spread = index > 0;
+fn load_relative_to_saturation_agrees_with_the_saturation() {
+    for options in ["--producers 200 --keyed --partitions 300 --consumers 30", "--partitions 7", "--nic 10"] {
+        let plan =
+            plan(&format!("--ingress 600 --replicas 3 --fan-out 3 --cores 32 --disk-speed 9GB/s {options}"));
+        let saturation = figure(&plan, "saturation_mb_per_s");
+        assert_near(figure(&plan, "utilization"), 600.0 / saturation * 100.0);
+        let sent_gbit_per_s = figure(&plan, "network_out_mb_per_s") * saturation / 600.0 * 8e-3;
+        assert!(sent_gbit_per_s <= figure(&plan, "network_gbit_per_s") * 1.001, "{options}");
     }
-    assert!(profile.cases().all(|case| case.is_spread && case.runs.iter().all(|run| run.spread)));
+}
+
+#[test]
+fn given_nodes_get_a_verdict_with_one_down() {
+    // The three replicas take 26 TB, and a disk holds 6.8 TB.
+    let with = |nodes| {
+        plan(&format!(
+            "--ingress 10 --retention 10d --replicas 3 --disk 8TB --partitions 480 --nodes {nodes}"
+        ))
+    };
+    let (enough, few) = (with(5), with(4));
+    assert!(
+        enough["suffices"] == true && enough["summary"].to_string().contains("each suffice with one down")
+    );
+    assert!(few["suffices"] == false && few["headroom"].as_f64() < Some(0.8), "{few}");
+    assert!(
+        few["summary"]
+            .to_string()
+            .contains("will not suffice with one down. The load needs five; disk space runs")
+    );
+}
+
+#[test]
+fn topics_add_up_and_take_the_outer_options_as_defaults() {
+    let two = plan(
+        "--retention 10h --topic ingress=10,fan-out=3 --topic ingress=30,retention=1h,partitions=6,keyed",
+    );
+    assert_near(figure(&two, "disk_space_gb"), (10.0 * 36.0 + 30.0 * 3.6) * 1.015);
+    assert_near(figure(&two, "network_out_mb_per_s"), 60.0);
+    assert_near(figure(&two, "partitions_per_node"), 54.0);
+    let (listed, counted) =
+        (plan("--cores 4 --topic ingress=5 --topic ingress=5"), plan("--cores 4 --ingress 10 --topics 2"));
+    assert_near(figure(&listed, "cpu_cores_busy"), figure(&counted, "cpu_cores_busy"));
+    // Small topics fall on different nodes.
+    let small = plan(&format!("--retention 1d --disk 2TB --partitions 1 {}", "--topic ingress=5 ".repeat(8)));
+    assert_near(figure(&small, "nodes"), 4.0);
+}
+
+#[test]
+fn alternatives_name_the_input_that_costs_the_machines() {
+    let plan = plan("--disk 4TB --topic ingress=1 --topic ingress=10,retention=20d");
+    let rows = plan["alternatives"].as_array().unwrap();
+    assert_eq!(
+        (&rows[0]["change"], &rows[0]["nodes"]),
+        (&json!("as planned"), &plan["figures"]["nodes"]["value"])
+    );
+    assert_eq!((&rows[1]["change"], &rows[1]["nodes"]), (&json!("without topic 2"), &json!(1.0)));
+    assert!(rows.iter().any(|row| row["change"] == "half the retention" && row["nodes"] == 3.0), "{rows:?}");
 }

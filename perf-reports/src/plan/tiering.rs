@@ -7,11 +7,11 @@ const SEGMENT_BYTES: f64 = (1_u64 << 30) as f64;
 
 /// The use of tiered storage by all topics.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Tiering {
+pub(super) struct Tiering {
     /// How long records stay on the disks.
-    pub(crate) local_retention_s: f64,
+    pub(super) local_retention_s: f64,
     /// The fraction of reads that are served from the bucket.
-    pub(crate) read_share: f64,
+    pub(super) read_share: f64,
 }
 
 impl Tiering {
@@ -20,11 +20,11 @@ impl Tiering {
         (bytes_per_s * self.local_retention_s + replicas * SEGMENT_BYTES).min(bytes_per_s * retention_s)
     }
 
-    /// Describes the bucket, given the bytes per second that producers write and that consumers read.
-    pub(super) fn describe_bucket(self, ingress: f64, egress: f64, retention_s: f64) -> String {
+    /// Describes the bucket, given its size and the bytes per second that producers write and that consumers read.
+    pub(super) fn describe_bucket(self, bytes: f64, ingress: f64, egress: f64) -> String {
         format!(
             "The bucket holds {}, receives {}/s and serves {}/s.",
-            format_size(ingress * retention_s),
+            format_size(bytes),
             format_size(ingress),
             format_size(egress * self.read_share)
         )

@@ -1,14 +1,68 @@
-//! Measures the model's error on the held-out workloads, which no fit uses.
+//! Fits the model, and measures its error on cases that the fit has not seen.
 //!
 //! A prediction gets only the description of a workload and, for CPU and disk, its rate.
 
-use super::model::{Limit, Model, Saturation};
-use super::profile::{Case, Profile, Run};
+use super::model::{Limit, Model};
+use super::profile::{Case, Profile};
 use super::workload::Protocol;
 use crate::number::median;
 
-/// The fraction of the held-out predictions that a range covers.
+/// The fraction of the predictions that a range covers.
 const COVERAGE: f64 = 0.9;
+
+/// The fewest cases from which the model's error can be estimated.
+pub(super) const CASES_MIN: usize = 8;
+
+/// The most cases that are left out of the fit in turn, each of which takes a fit of its own.
+const LEFT_OUT_MAX: usize = 40;
+
+/// The error that is assumed if it is unknown.
+pub(super) const UNKNOWN_ERROR_FACTOR: f64 = 2.0;
+
+/// Measurements, the model that was fitted to them, and its error.
+#[derive(Debug)]
+pub(crate) struct Calibration {
+    pub(super) profile: Profile,
+    pub(super) model: Model,
+    pub(crate) validation: Validation,
+}
+
+impl Calibration {
+    /// Fits the model and predicts the held-out cases. If there are none, it predicts each case from the others.
+    pub(crate) fn new(profile: Profile) -> Self {
+        let (held_out, fitted): (Vec<&Case>, Vec<&Case>) =
+            profile.cases.iter().partition(|case| case.is_held_out);
+        let model = Model::fit(&fitted, profile.disk);
+        let mut predictions: Vec<Prediction> =
+            held_out.iter().flat_map(|case| predict(&model, case)).collect();
+        if held_out.is_empty() && fitted.len() >= CASES_MIN {
+            for index in (0..fitted.len()).step_by(fitted.len().div_ceil(LEFT_OUT_MAX)) {
+                let others = [&fitted[..index], &fitted[index + 1..]].concat();
+                predictions.extend(predict(&Model::fit(&others, profile.disk), fitted[index]));
+            }
+        }
+        let validation = Validation { predictions, warnings: profile.warnings.clone() };
+        Self { profile, model, validation }
+    }
+
+    /// Lists the fitted parameters by name.
+    pub(super) fn parameters(&self) -> Vec<(String, f64)> {
+        let fitted = Protocol::ALL.map(|protocol| (protocol, self.profile.fitted(protocol)));
+        let measured = fitted.iter().filter(|(_, cases)| !cases.is_empty());
+        measured.flat_map(|(protocol, cases)| self.model.parameters(*protocol, cases)).collect()
+    }
+
+    /// Predicts the cases of other runs. Runs that repeat a case give its median and its noise.
+    pub(crate) fn check(&self, runs: Vec<Profile>) -> Validation {
+        let mut all = Profile::default();
+        for run in runs {
+            all.warnings.extend(run.warnings);
+            run.cases.into_iter().for_each(|case| all.add(case));
+        }
+        let predictions = all.cases.iter().flat_map(|case| predict(&self.model, case)).collect();
+        Validation { predictions, warnings: all.warnings }
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Metric {
@@ -58,37 +112,44 @@ pub(super) struct Prediction {
     pub(super) measured: f64,
     /// The predicted cause of saturation.
     pub(super) limit: Option<Limit>,
-    /// The relative difference between each run and the median of the others.
+    /// The relative difference between each sample and the median of the others.
     deviations: Vec<f64>,
 }
 
 impl Prediction {
-    fn new(case: &Case<'_>, metric: Metric, predicted: f64, measure: impl Fn(&Run) -> f64) -> Self {
-        let values: Vec<f64> = case.runs.iter().map(|run| measure(run)).collect();
+    /// Returns `None` if nothing was measured.
+    fn new(case: &Case, metric: Metric, predicted: f64, values: Vec<f64>) -> Option<Self> {
         let deviation = |index: usize| {
             let others = [&values[..index], &values[index + 1..]].concat();
             Some((values[index] / median(&others)? - 1.0).abs())
         };
-        Self {
-            name: case.name.to_owned(),
-            protocol: case.workload.protocol,
+        Some(Self {
+            name: case.name.clone(),
+            protocol: case.workload().protocol,
             metric,
             predicted,
-            measured: case.median(measure),
+            measured: median(&values).filter(|measured| *measured > 0.0)?,
             limit: None,
             deviations: (0..values.len()).filter_map(deviation).collect(),
-        }
+        })
     }
 
     pub(super) fn error(&self) -> f64 {
         self.predicted / self.measured - 1.0
     }
+
+    /// Returns the median difference between a sample and the others, if there are several.
+    pub(super) fn noise(&self) -> Option<f64> {
+        median(&self.deviations)
+    }
 }
 
-/// The predictions for the held-out workloads.
+/// Predictions for cases that were not fitted.
 #[derive(Debug)]
 pub(crate) struct Validation {
     pub(super) predictions: Vec<Prediction>,
+    /// What makes the measurements of those cases less trustworthy.
+    pub(super) warnings: Vec<String>,
 }
 
 /// A summary of absolute relative errors.
@@ -100,33 +161,22 @@ pub(super) struct Errors {
     pub(super) noise: Option<f64>,
 }
 
-/// Fits the model to the calibration workloads, and predicts the held-out ones.
-///
-/// # Errors
-/// Fails if the profile lacks the runs for a part of the model.
-pub(crate) fn fit_and_validate(profile: &Profile) -> Result<(Model, Validation), String> {
-    let model = Model::fit(profile)?;
-    let mut predictions = Vec::new();
-    for case in profile.cases().filter(|case| case.is_held_out) {
-        let (workload, cluster) = (&case.workload, case.cluster);
-        if case.rate.is_some() {
-            // The achieved rate is the input, because random arrivals deviate from the nominal one.
-            let rate = case.records_per_s();
-            let usage = model.usage(workload, cluster, rate);
-            let cpu = |run: &Run| run.cpu_s / run.records * rate;
-            predictions.push(Prediction::new(&case, Metric::Cpu, usage.cpu_cores, cpu));
-            let disk = |run: &Run| run.disk_bytes / run.records * rate / 1e6;
-            predictions.push(Prediction::new(&case, Metric::Disk, usage.disk_bytes_per_s / 1e6, disk));
-        } else {
-            let Saturation { records_per_s: rate, limit, .. } =
-                model.saturation(workload, cluster, &model.host);
-            let mb = workload.record_bytes / 1e6;
-            let prediction =
-                Prediction::new(&case, Metric::Saturation, rate * mb, |run| run.records / run.seconds * mb);
-            predictions.push(Prediction { limit: Some(limit), ..prediction });
-        }
+fn predict(model: &Model, case: &Case) -> Vec<Prediction> {
+    if case.is_saturated {
+        let saturation = model.saturation(case.workload(), &case.cluster);
+        let mb = case.workload().record_bytes / 1e6;
+        let measured = case.samples.iter().map(|sample| sample.records_per_s * mb).collect();
+        let prediction = Prediction::new(case, Metric::Saturation, saturation.records_per_s * mb, measured);
+        return Vec::from_iter(prediction.map(|found| Prediction { limit: Some(saturation.limit), ..found }));
     }
-    Ok((model, Validation { predictions }))
+    // The achieved rate is the input, because random arrivals deviate from the nominal one.
+    let usage = model.usage(&case.loads(), &case.cluster);
+    let written = case.values(|sample| Some(sample.disk_bytes_per_s? / 1e6));
+    let predictions = [
+        Prediction::new(case, Metric::Cpu, usage.cpu_cores, case.values(|sample| Some(sample.cpu_cores))),
+        Prediction::new(case, Metric::Disk, usage.disk_bytes_per_s / 1e6, written),
+    ];
+    predictions.into_iter().flatten().collect()
 }
 
 impl Validation {
@@ -145,13 +195,14 @@ impl Validation {
         }
     }
 
-    /// Returns the factor within which nine of ten predictions of `metrics` agree with their measurements.
-    pub(super) fn error_factor(&self, metrics: &[Metric]) -> f64 {
+    /// Returns the factor within which nine of ten predictions of `metrics` agree with their measurements, or `None`
+    /// if there are too few.
+    pub(super) fn error_factor(&self, metrics: &[Metric]) -> Option<f64> {
         let chosen = self.predictions.iter().filter(|prediction| metrics.contains(&prediction.metric));
         let mut factors: Vec<f64> =
             chosen.map(|each| (each.predicted / each.measured).ln().abs().exp()).collect();
         factors.sort_by(f64::total_cmp);
         let rank = (factors.len() as f64 * COVERAGE).ceil() as usize;
-        factors.get(rank.saturating_sub(1)).copied().unwrap_or(1.0)
+        (factors.len() >= CASES_MIN).then(|| factors[rank - 1])
     }
 }

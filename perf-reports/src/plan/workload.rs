@@ -49,10 +49,13 @@ impl Client {
 }
 
 /// The clients of one topic, of a set of AMQP queues or of MQTT sessions. The rate is separate.
-#[derive(Clone, Copy, Debug, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Deserialize)]
+#[serde(default)]
 pub(super) struct Workload {
     pub(super) protocol: Protocol,
     pub(super) client: Client,
+    /// The number of equal topics, each of which has the clients and the partitions below.
+    pub(super) topics: f64,
     /// The size of the payload.
     pub(super) record_bytes: f64,
     pub(super) producers: f64,
@@ -60,6 +63,8 @@ pub(super) struct Workload {
     pub(super) in_flight: f64,
     pub(super) batch_bytes: f64,
     pub(super) linger_ms: f64,
+    /// The unacknowledged bytes that a Kafka producer can hold.
+    pub(super) buffer_bytes: f64,
     pub(super) keyed: bool,
     /// The number of partitions or AMQP queues.
     pub(super) partitions: f64,
@@ -71,4 +76,51 @@ pub(super) struct Workload {
     pub(super) consumers: f64,
     pub(super) replicas: f64,
     pub(super) tls: bool,
+    /// Whether some consumers read behind the tail cache.
+    pub(super) has_lagging_readers: bool,
+}
+
+impl Default for Workload {
+    /// Returns one Java producer with its default settings, without consumers.
+    fn default() -> Self {
+        Self {
+            protocol: Protocol::Kafka,
+            client: Client::Java,
+            topics: 1.0,
+            record_bytes: 1024.0,
+            producers: 1.0,
+            in_flight: 5.0,
+            batch_bytes: 16_384.0,
+            linger_ms: 5.0,
+            buffer_bytes: 33_554_432.0,
+            keyed: false,
+            partitions: 48.0,
+            fan_out: 0.0,
+            queue_groups: 0.0,
+            consumers: 1.0,
+            replicas: 1.0,
+            tls: false,
+            has_lagging_readers: false,
+        }
+    }
+}
+
+impl Workload {
+    /// Returns the partition replicas of all topics.
+    pub(super) fn all_replicas(&self) -> f64 {
+        self.topics * self.partitions * self.replicas
+    }
+}
+
+/// A workload at a rate, which is the total of its topics.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Load {
+    pub(super) workload: Workload,
+    pub(super) records_per_s: f64,
+}
+
+impl Load {
+    pub(super) fn bytes_per_s(&self) -> f64 {
+        self.records_per_s * self.workload.record_bytes
+    }
 }
