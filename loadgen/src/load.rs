@@ -1,5 +1,6 @@
 //! Runs this process's share of the parts, each on a thread of its own and in the order that they ask for.
 
+use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
 use std::thread;
 use std::time::Duration;
@@ -10,6 +11,7 @@ use serde_derive::{Deserialize, Serialize};
 use crate::args::Command;
 use crate::client::ClientError;
 use crate::commands;
+use crate::consumer::EarlyMembers;
 use crate::part::{Context, Part};
 use crate::payload::WallClock;
 use crate::random::mix;
@@ -43,6 +45,7 @@ impl Timing {
 pub(crate) struct Load<'a> {
     parts: &'a [Part],
     topics: Vec<Option<TopicSet>>,
+    members: Vec<Option<Arc<EarlyMembers>>>,
     team: Team,
     stop: &'a StopFlag,
 }
@@ -57,7 +60,7 @@ pub(crate) fn prepare_topics(parts: &[Part], stop: &StopFlag) -> Result<Vec<Opti
 }
 
 impl<'a> Load<'a> {
-    /// Checks that this process can run its share of the parts, and prepares their topics.
+    /// Checks that this process can run its share of the parts, and prepares their topics and groups.
     pub(crate) fn prepare(parts: &'a [Part], team: Team, stop: &'a StopFlag) -> Result<Self, ClientError> {
         let descriptors = reactor::process::raise_descriptor_limit().unwrap_or(u64::MAX);
         let at_once = parts.iter().filter(|part| part.starts_at_once());
@@ -68,7 +71,14 @@ impl<'a> Load<'a> {
                  raise it, or use more workers"
             )));
         }
-        Ok(Self { parts, topics: prepare_topics(parts, stop)?, team, stop })
+        let topics = prepare_topics(parts, stop)?;
+        let join = |(part, topics): (&Part, &Option<TopicSet>)| match &part.command {
+            Command::Consume(args) => EarlyMembers::start(args, topics.as_ref()?, &team, stop),
+            _ => None,
+        };
+        let members: Vec<_> = parts.iter().zip(&topics).map(join).collect();
+        members.iter().flatten().try_for_each(|members| members.wait())?;
+        Ok(Self { parts, topics, members, team, stop })
     }
 
     /// Returns the report of each part, or `None` for one that another worker ran. With `is_only_part`, the
@@ -94,6 +104,7 @@ impl<'a> Load<'a> {
             team: self.team.of_part(part),
             clock: timing.clock,
             topics: self.topics[part].clone(),
+            members: self.members[part].clone(),
             usage_source: usage_source.filter(|_| is_only_part).cloned(),
             is_only_part,
         };

@@ -1,11 +1,13 @@
 //! A part is one command within a run. A scenario has several parts, and any other command is a run with a
 //! single part.
 
+use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use crate::args::Command;
 use crate::client::ClientError;
+use crate::consumer::EarlyMembers;
 use crate::payload::WallClock;
 use crate::process::Usage;
 use crate::report::{Report, Rows, WorkTotals};
@@ -52,6 +54,8 @@ pub(crate) struct Context {
     pub(crate) clock: WallClock,
     /// The part's topics, if they were prepared before the run.
     pub(crate) topics: Option<TopicSet>,
+    /// The members of the part's groups, if they joined before the run.
+    pub(crate) members: Option<Arc<EarlyMembers>>,
     /// The source of the broker's resource usage. `None` if none is configured, or if other parts share the
     /// broker.
     pub(crate) usage_source: Option<UsageSource>,

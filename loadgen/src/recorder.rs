@@ -84,7 +84,9 @@ impl Recorder {
             let early = wait_for_warmup(&mut settings, &messages);
             let warm_scrapes = settings.usage_source.as_ref().filter(|_| has_warmup).map(UsageSource::scrape);
             let mut state = RecorderState::new(settings);
-            early.into_iter().for_each(|message| state.handle(message));
+            for message in early {
+                state.handle(message);
+            }
             Ok(Recording { warm_scrapes, ..state.run(&messages)? })
         };
         let thread = thread::Builder::new().name("loadgen-recorder".to_owned()).spawn(record);

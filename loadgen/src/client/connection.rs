@@ -324,14 +324,30 @@ async fn write_frames(shared: Rc<Shared>) {
     }
 }
 
+/// Makes room for `bytes` more in `buffer`. If responses still refer to its memory, it changes places with
+/// `spare`. Fresh memory for every large response would cost more in page faults than receiving it does.
+fn make_room(buffer: &mut BytesMut, spare: &mut BytesMut, bytes: usize) {
+    if buffer.try_reclaim(bytes) {
+        return;
+    }
+    let needed = buffer.len() + bytes;
+    if !spare.try_reclaim(needed) {
+        *spare = BytesMut::with_capacity(needed + needed / 8);
+    }
+    spare.extend_from_slice(buffer);
+    buffer.clear();
+    std::mem::swap(buffer, spare);
+}
+
 async fn read_frames(shared: Rc<Shared>) {
     let mut buffer = BytesMut::with_capacity(RECV_BYTES);
+    let mut spare = BytesMut::new();
     loop {
         let missing = match dispatch_frames(&shared, &mut buffer) {
             Ok(missing) => missing,
             Err(reason) => return shared.close(&reason),
         };
-        buffer.reserve(missing.max(RECV_BYTES));
+        make_room(&mut buffer, &mut spare, missing.max(RECV_BYTES));
         let (received, returned) = shared.transport.recv_into(buffer, missing).await;
         buffer = returned;
         if shared.transport.wants_to_send() {

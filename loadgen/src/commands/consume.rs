@@ -15,7 +15,8 @@ use crate::topic_set::TopicSet;
 
 pub(super) fn run(args: &ConsumeArgs, topics: &TopicSet, context: &Context) -> Result<Report, ClientError> {
     let start_members = || EarlyMembers::start(args, topics, &context.team, &context.link.stop);
-    let memberships = start_members().map(|members| members.hand_over()).transpose()?;
+    let memberships =
+        context.members.clone().or_else(start_members).map(|members| members.hand_over()).transpose()?;
     let is_group = memberships.is_some();
     let plan = Plan {
         memberships: Arc::new(memberships.unwrap_or_default()),

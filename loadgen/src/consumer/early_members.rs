@@ -18,14 +18,14 @@ use super::group::{self, HEARTBEAT_INTERVAL};
 use crate::args::ConsumeArgs;
 use crate::client::{ClientError, Cluster};
 use crate::group_member::{Member, Membership};
-use crate::limits::INTERRUPTED_GRACE;
+use crate::limits::{INTERRUPTED_GRACE, STOP_POLL_INTERVAL};
 use crate::tally::{RecorderLink, StopFlag, Tally};
 use crate::team::Team;
 use crate::threads::{self, ThreadAssignment};
 use crate::topic_set::TopicSet;
 
-/// How often the two threads look at each other's flags.
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// How often the thread looks whether its complete groups are wanted. The load has then already started.
+const HAND_OVER_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The membership of each consumer, by its number.
 pub(crate) type Memberships = HashMap<usize, Membership>;
@@ -46,7 +46,12 @@ struct Flags {
 
 impl EarlyMembers {
     /// Starts joining. Returns `None` if the consumers have no group.
-    pub(crate) fn start(args: &ConsumeArgs, topics: &TopicSet, team: &Team, stop: &StopFlag) -> Option<Arc<Self>> {
+    pub(crate) fn start(
+        args: &ConsumeArgs,
+        topics: &TopicSet,
+        team: &Team,
+        stop: &StopFlag,
+    ) -> Option<Arc<Self>> {
         args.group.name.as_ref()?;
         let clients = threads::divide(topics, args.sharing(), args.target.cluster.threads, team).concat();
         let (flags, stop, now) = (Arc::<Flags>::default(), stop.child(), reactor::now());
@@ -68,10 +73,16 @@ impl EarlyMembers {
     /// Blocks until every member has an assignment, or the run is stopping.
     pub(crate) fn wait(&self) -> Result<(), ClientError> {
         while !self.flags.have_joined.load(Ordering::Relaxed) && !self.stop.is_set() {
-            if self.thread.lock().unwrap_or_else(PoisonError::into_inner).as_ref().is_none_or(JoinHandle::is_finished) {
+            if self
+                .thread
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .as_ref()
+                .is_none_or(JoinHandle::is_finished)
+            {
                 return self.hand_over().map(drop);
             }
-            thread::sleep(POLL_INTERVAL);
+            thread::sleep(STOP_POLL_INTERVAL);
         }
         Ok(())
     }
@@ -117,13 +128,14 @@ async fn hold(
         if let Some(failed) = tasks.iter().position(Task::is_finished) {
             tasks.swap_remove(failed).await?;
         }
-        if joined.borrow().len() == clients.len() {
+        let have_joined = joined.borrow().len() == clients.len();
+        if have_joined {
             flags.have_joined.store(true, Ordering::Relaxed);
             if flags.are_wanted.load(Ordering::Relaxed) {
                 return Ok(joined.take());
             }
         }
-        reactor::sleep(POLL_INTERVAL).await;
+        reactor::sleep(if have_joined { HAND_OVER_POLL_INTERVAL } else { STOP_POLL_INTERVAL }).await;
     }
     let give_up_at = reactor::now() + INTERRUPTED_GRACE;
     for task in tasks {

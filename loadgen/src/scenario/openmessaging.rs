@@ -1,4 +1,4 @@
-//! Translates a workload file of the OpenMessaging Benchmark into the parts `consumers` and `producers`.
+//! Translates a workload file of the `OpenMessaging` Benchmark into the parts `consumers` and `producers`.
 //!
 //! The benchmark ignores a field that it does not know. Here that is an error, because a misspelled field would
 //! silently change the load.
@@ -94,7 +94,9 @@ impl Workload<'_> {
             if let Event::Scalar(scalar, ..) = &event {
                 parser.check_text(&span, scalar)?;
                 if key.is_none() && scalar.contains('\u{a0}') {
-                    return Err(parser.error_at(&span, "replace the no-break spaces (U+00A0) by ordinary ones"));
+                    return Err(
+                        parser.error_at(&span, "replace the no-break spaces (U+00A0) by ordinary ones")
+                    );
                 }
             }
             match (event, key.take()) {
