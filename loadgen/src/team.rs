@@ -13,7 +13,7 @@ use reactor::Instant;
 
 use crate::tally::{RecorderLink, StopFlag, Tally};
 
-/// How often counters are replicated, and polled by those who wait for them.
+/// How often counters are replicated, and how often a waiting thread polls them.
 pub(crate) const COUNTER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The time that the news of a common start gets to reach all workers.

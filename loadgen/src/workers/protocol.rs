@@ -36,7 +36,7 @@ const NAMES_MAX: usize = 256;
 /// A message from the coordinator.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Request {
-    /// The first request after any heartbeats. The worker answers [`Response::Ready`].
+    /// The first request after any heartbeats. The worker responds with [`Response::Ready`].
     Prepare { index: usize, workers: usize, parts: Vec<PackedPart> },
     /// Asks for the worker's clock. `sent_ns` is `None` in a heartbeat.
     Probe { sent_ns: Option<u64> },

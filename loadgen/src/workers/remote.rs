@@ -18,7 +18,7 @@ const REQUESTS_QUEUED_MAX: usize = 16_384;
 /// How long a remote shell gets to exit after its input is closed.
 const EXIT_GRACE: Duration = Duration::from_secs(1);
 
-/// What arrived from a worker, and when.
+/// A message from a worker, or the end of its output, with the time of its arrival.
 pub(super) struct Event {
     pub(super) worker: usize,
     pub(super) at: Instant,
