@@ -1,6 +1,7 @@
 //! Checks a command's options against each other, so that a wrong run is rejected before it sends any load.
 
 use super::{Command, ConsumeArgs, StartPosition, WriteArgs};
+use crate::arrivals::ArrivalPattern;
 use crate::client::ClientError;
 use crate::limits::CLIENTS_MAX;
 use crate::payload::STAMP_BYTES;
@@ -30,7 +31,7 @@ impl Command {
         let outlasts = |write: &WriteArgs| -> Result<bool, ClientError> {
             let pattern = write.pattern()?;
             let ends_early =
-                pattern.as_ref().and_then(|pattern| pattern.seconds()).is_some_and(|end| end <= warmup_s);
+                pattern.as_ref().and_then(ArrivalPattern::seconds).is_some_and(|end| end <= warmup_s);
             Ok(write.goal(pattern.as_ref()).records.is_none() && !ends_early)
         };
         let reason = match self {
@@ -78,7 +79,11 @@ impl Command {
 
 impl ConsumeArgs {
     pub(crate) fn sharing(&self) -> Sharing {
-        if self.group.name.is_some() { Sharing::Whole(self.group.groups * self.group.consumers) } else { Sharing::Sliced }
+        if self.group.name.is_some() {
+            Sharing::Whole(self.group.groups * self.group.consumers)
+        } else {
+            Sharing::Sliced
+        }
     }
 
     /// Returns whether the consumers read past the end offsets that the partitions had at the start.

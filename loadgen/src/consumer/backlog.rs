@@ -8,7 +8,7 @@ use reactor::Instant;
 use super::Shared;
 use crate::client::ClientError;
 
-/// The lag in records that counts as drained at any `--drain-ratio`, as in the OpenMessaging Benchmark.
+/// The lag in records that counts as drained at any `--drain-ratio`, as in the `OpenMessaging` Benchmark.
 const DRAINED_LAG: u64 = 1000;
 
 /// The team's count of the records in the backlog.

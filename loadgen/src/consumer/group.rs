@@ -30,10 +30,16 @@ pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 const SESSION_TIMEOUT_MS: i32 = 30_000;
 
 /// Creates the member for `client`, whose number determines its group.
-pub(super) fn member(args: &ConsumeArgs, client: &ThreadAssignment, cluster: &Rc<Cluster>, tally: &Rc<Tally>) -> Member {
+pub(super) fn member(
+    args: &ConsumeArgs,
+    client: &ThreadAssignment,
+    cluster: &Rc<Cluster>,
+    tally: &Rc<Tally>,
+) -> Member {
     let (group, topic) = (&args.group, &client.topic);
     let number = client.thread / group.consumers;
-    let numbers = [args.topics.map(|_| number / group.groups), (group.groups > 1).then_some(number % group.groups)];
+    let numbers =
+        [args.topics.map(|_| number / group.groups), (group.groups > 1).then_some(number % group.groups)];
     let numbers = numbers.into_iter().flatten().map(|number| number.to_string());
     let name = group.name.iter().cloned().chain(numbers).collect::<Vec<_>>().join("-");
     let settings = MemberSettings {
@@ -111,9 +117,9 @@ impl Session {
     /// Joins the group and starts reading, from the committed offsets unless they lie before `--from`.
     async fn join(&mut self, connection: &mut Connection) -> Result<(), ClientError> {
         let joined = match self.early.take() {
-Some(early) => early,
-None => self.member.join(connection).await?,
-};
+            Some(early) => early,
+            None => self.member.join(connection).await?,
+        };
         self.committed = self.fetch_offsets(connection, &joined.partitions).await?;
         let starts = &self.consumer.prepared().starts;
         let position =
