@@ -74,7 +74,7 @@ pub(crate) struct Run {
     pub(crate) usage: Usage,
 }
 
-/// What a search for the limit made of one run.
+/// The verdict of `loadgen limit` on one run.
 #[derive(Debug, Deserialize)]
 pub(crate) struct LimitStep {
     /// The ID that all steps of the search share.

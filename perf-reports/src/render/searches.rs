@@ -54,7 +54,7 @@ impl<'a> Search<'a> {
         Some(Side { name: format!("{} at {}/s", self.name, significant(step.rate)), runs: vec![run] })
     }
 
-    /// Lists all steps, including those that the curve leaves out.
+    /// Lists all steps, even if the curve leaves them out.
     pub(super) fn steps(&self) -> [Block; 2] {
         let mut table = Table::new(["step", "requested records/s", "MB/s", "p99, ms", "result"]);
         for (run, step) in &self.steps {

@@ -38,7 +38,7 @@ class ResidentClient:
         if not self.process:
             pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
             self.process = subprocess.Popen(self.command, text=True, preexec_fn=remove_timer_slack, **pipes)
-        watchdog, line = threading.Timer(LOAD_TIMEOUT_SECONDS, self.process.kill), "no output"
+        watchdog, message = threading.Timer(LOAD_TIMEOUT_SECONDS, self.process.kill), "no output"
         watchdog.start()
         try:
             print(*arguments, file=self.process.stdin, flush=True)
@@ -47,12 +47,15 @@ class ResidentClient:
                     return line
                 if line == "warmed up\n":
                     on_warmed_up()
+                # The frames of a stack trace are indented, and its last other line is the root cause.
+                elif not line[0].isspace():
+                    message = line
         except BrokenPipeError:
             pass
         finally:
             watchdog.cancel()
         self.stop()
-        raise PeerError(f"the load generator failed or timed out: {line.strip()[:300]}")
+        raise PeerError(f"the load generator failed or timed out: {message.strip()[:300]}")
 
     def stop(self):
         if self.process:
