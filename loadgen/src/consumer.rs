@@ -50,7 +50,7 @@ pub(crate) struct Plan {
     pub(crate) clock: WallClock,
 }
 
-/// What a thread counts beside its [`Tally`]. Only `warmup_records` and `joins` cover the warm-up.
+/// The counts of a thread beside its [`Tally`]. Only `warmup_records` and `joins` cover the warm-up.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ConsumeStats {
     pub(crate) warmup_records: u64,
@@ -123,9 +123,9 @@ pub(crate) async fn run_thread(
         }
     }
     shared.supervise().await;
-    let patience =
+    let timeout =
         if shared.tally.is_stopping() { INTERRUPTED_GRACE } else { shared.plan.args.target.timeout() };
-    let give_up_at = reactor::now() + patience;
+    let give_up_at = reactor::now() + timeout;
     for member in members {
         if shared.error.borrow().is_none()
             && reactor::timeout(give_up_at.since(reactor::now()), member).await.is_err()

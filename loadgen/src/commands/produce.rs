@@ -160,7 +160,7 @@ pub(super) fn put_transactions(report: &mut Report, stats: &SendStats, totals: &
     }
 }
 
-/// What the producers of one thread share.
+/// The state that the producers of one thread share.
 struct Generator {
     plan: Plan,
     source: RefCell<RecordSource>,
