@@ -147,7 +147,7 @@ fn plan_writes_text_json_and_html_with_model_error() {
         perf_reports(dir.path(), &format!("{PLAN_COMMAND} --disk 1TB --json plan.json --out plan.html"));
     let text = output_text(&output);
     assert!(output.status.success(), "{text}");
-    for part in ["One machine", "is the bottleneck", "--batch 16384", "Latency is not predicted"] {
+    for part in ["One machine", "runs out first", "--batch 16384", "Latency is not predicted"] {
         assert!(text.replace("\n  ", " ").contains(part), "{part} in {text}");
     }
     let json: Value =
@@ -181,10 +181,22 @@ fn plan_that_cannot_be_made_prints_one_line() {
 }
 
 #[test]
-fn committed_validation_matches_the_bundled_profile() {
-    let (dir, command) = (Path::new(REPORTS_DIR).join("profile"), "plan --profile profile.json --validate");
-    let is_same = perf_reports(&dir, command).stdout == fs::read(dir.join("validation.txt")).unwrap();
-    assert!(is_same, "validation.txt differs: run `perf-reports {command}`");
+fn committed_validation_matches_the_bundled_measurements() {
+    for (dir, command) in [
+        ("profile", "plan --profile profile.json --validate"),
+        ("trial", "plan --run calibration.json --validate check-1.json check-2.json"),
+    ] {
+        let dir = Path::new(REPORTS_DIR).join(dir);
+        let is_same = perf_reports(&dir, command).stdout == fs::read(dir.join("validation.txt")).unwrap();
+        assert!(is_same, "validation.txt differs: run `perf-reports {command}`");
+    }
+}
+
+#[test]
+fn too_few_nodes_get_a_plan_and_exit_status_1() {
+    let dir = dir_with(&[("profile.json", &profile())]);
+    let output = perf_reports(dir.path(), &format!("{PLAN_COMMAND} --disk 50GB --nodes 1"));
+    assert!(output.status.code() == Some(1) && output_text(&output).contains("will not suffice"));
 }
 
 #[test]

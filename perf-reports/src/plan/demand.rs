@@ -51,6 +51,14 @@ impl Demand {
         demand
     }
 
+    /// Returns a topic at `factor` times its rate, with each transfer to or from the bucket as one more consumer.
+    pub(super) fn modeled(&self, topic: &Topic, factor: f64) -> Topic {
+        let transfers =
+            self.tiering.map_or(0.0, |tiering| 1.0 + topic.egress() / topic.ingress * tiering.read_share);
+        let workload = Workload { fan_out: topic.workload.fan_out + transfers, ..topic.workload };
+        Topic { workload, ingress: topic.ingress * factor, ..*topic }
+    }
+
     pub(super) fn total(&self, amount: impl Fn(&Topic) -> f64) -> f64 {
         self.topics.iter().map(amount).sum()
     }

@@ -122,6 +122,8 @@ pub(crate) fn compute_plan<'a>(
     let (survivors, nodes) = (f64::from(survivors), f64::from(survivors + spare));
     let node_load = Sizing { model: &calibration.model, node }.load(demand, survivors);
     let node = machines::with_network_headroom(&machine_types, node, &node_load);
+    // The ranges and the alternatives count machines of this type, with these disks.
+    let node = &Node { disks_max: node_load.disks, ..node.clone() };
     let sizing = Sizing { model: &calibration.model, node };
     let node_load = sizing.load_with(demand, survivors, node_load.disks);
     let design = Design { calibration, requirements, demand, sizing, survivors, nodes, node_load };
@@ -250,11 +252,9 @@ fn explain_infeasible(sizing: &Sizing<'_>, demand: &Demand, requirements: &Requi
 impl Design<'_> {
     /// Returns how many machines of the chosen type each scenario needs. The count is infinite if none suffices.
     fn needed_nodes(&self) -> Range {
-        let node = Node { disks_max: self.node_load.disks, ..self.sizing.node.clone() };
-        let sizing = Sizing { node: &node, ..self.sizing };
         Range::from_fn(|scenario| {
             let allowed = machines::survivor_range(self.requirements);
-            let survivors = sizing.min_nodes(&self.demand.in_scenario(scenario), allowed);
+            let survivors = self.sizing.min_nodes(&self.demand.in_scenario(scenario), allowed);
             survivors
                 .map_or(f64::INFINITY, |survivors| f64::from(survivors + self.requirements.spare_nodes()))
         })

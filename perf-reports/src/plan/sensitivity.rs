@@ -19,17 +19,17 @@ const CHANGES: [Change; 10] = [
     ("half the ingress", false, |topic| topic.ingress /= 2.0),
     ("half the retention", false, |topic| topic.retention_s /= 2.0),
     ("a quarter of the producers", false, |topic| {
-        topic.workload.producers = quarter(topic.workload.producers)
+        topic.workload.producers = quarter(topic.workload.producers);
     }),
     ("a fan-out of 1", false, |topic| topic.workload.fan_out = topic.workload.fan_out.min(1.0)),
     ("no TLS", false, |topic| topic.workload.tls = false),
     ("records of twice the size", false, |topic| topic.workload.record_bytes *= 2.0),
     ("no keys", true, |topic| topic.workload.keyed = false),
     ("a quarter of the partitions", true, |topic| {
-        topic.workload.partitions = quarter(topic.workload.partitions)
+        topic.workload.partitions = quarter(topic.workload.partitions);
     }),
     ("a quarter of the consumers", true, |topic| {
-        topic.workload.consumers = quarter(topic.workload.consumers)
+        topic.workload.consumers = quarter(topic.workload.consumers);
     }),
     ("--linger 50 --batch 256KiB", true, |topic| {
         topic.workload.linger_ms = topic.workload.linger_ms.max(50.0);

@@ -152,28 +152,13 @@ impl Sizing<'_> {
 
         // The model spreads a load evenly, so it gets the rates at which its nodes are as busy as the busiest.
         let skew = ingress * used_nodes / demand.ingress();
-        let streams: Vec<Stream> = demand
-            .topics
-            .iter()
-            .map(|topic| {
-                // A transfer to or from the bucket counts as one more consumer.
-                let fan_out = topic.workload.fan_out + uploads + topic.egress() / topic.ingress * read_share;
-                self.stream(
-                    &Topic {
-                        workload: Workload { fan_out, ..topic.workload },
-                        ingress: topic.ingress * skew,
-                        ..*topic
-                    },
-                    &cluster,
-                )
-            })
-            .collect();
+        let streams: Vec<Stream> =
+            demand.topics.iter().map(|topic| self.stream(&demand.modeled(topic, skew), &cluster)).collect();
         let usage = self.model.usage(&streams.iter().map(|stream| stream.load).collect::<Vec<_>>(), &cluster);
         let cpu_error = node.cpu_error.at(demand.scenario);
         let cpu_cores = usage.cpu_cores / used_nodes * cpu_error;
         let (own_share, own_limit) = saturation_share(&streams, |stream| stream.saturation);
         let (best_share, best_limit) = saturation_share(&streams, |stream| stream.best);
-        let partitions = (demand.replicas() / nodes).ceil();
         let throughput = match best_limit {
             Limit::Disk => Resource::DiskBandwidth,
             Limit::InFlight | Limit::Clients => Resource::Producers,
@@ -223,7 +208,7 @@ impl Sizing<'_> {
                 (throughput, best_share * cpu_error),
             ],
             cpu_cores,
-            partitions,
+            partitions: (demand.replicas() / nodes).ceil(),
             appended,
             network_in,
             network_out,

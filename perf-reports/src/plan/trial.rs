@@ -197,7 +197,7 @@ impl RunFile {
             };
             match phases.last_mut() {
                 Some((span, first)) if first.iter().zip(&rates).all(is_same) => {
-                    span.end = interval.span().end
+                    span.end = interval.span().end;
                 }
                 _ => phases.push((interval.span(), rates)),
             }
