@@ -67,7 +67,7 @@ pub(crate) struct Plan<'a> {
     pub(super) behavior: Vec<String>,
     /// The defaults that were used for omitted requirements.
     pub(super) assumptions: Vec<String>,
-    /// What the user must verify for the plan to hold.
+    /// The conditions that the user must verify for the plan to hold.
     pub(super) conditions: Vec<String>,
     /// The utilization of each resource on the busiest machine, in percent.
     pub(super) resource_usage: Vec<(String, f64)>,

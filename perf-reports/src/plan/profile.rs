@@ -14,7 +14,7 @@ use crate::number::median;
 
 const PROFILE: FileKind = FileKind { name: "profile", kind: Some("profile"), format: 2 };
 
-/// What a run file or a profile has measured.
+/// The measurements of a run file or a profile.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Profile {
     /// Names the broker, the machines and the time.
@@ -25,7 +25,7 @@ pub(crate) struct Profile {
     /// The highest resident memory of a node, divided by its shards.
     pub(super) shard_resident_bytes: f64,
     pub(super) cases: Vec<Case>,
-    /// What makes the measurements less trustworthy.
+    /// The reasons to trust the measurements less.
     pub(super) warnings: Vec<String>,
 }
 

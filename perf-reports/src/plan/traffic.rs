@@ -129,10 +129,10 @@ pub(super) struct Traffic {
     /// Deliveries to MQTT sessions, and the updates of their state that are stored.
     pub(super) deliveries: f64,
     pub(super) stored_deliveries: f64,
-    /// What the nodes encrypt or decrypt.
+    /// The bytes and the transfers that the nodes encrypt or decrypt.
     pub(super) encrypted_bytes: f64,
     pub(super) encrypted_transfers: f64,
-    /// What share groups consume, and the rounds in which they do.
+    /// The data that share groups consume, and the rounds in which they do.
     pub(super) queued_bytes: f64,
     pub(super) queued_batches: f64,
     pub(super) queue_rounds: f64,
@@ -140,7 +140,7 @@ pub(super) struct Traffic {
     pub(super) shards: f64,
 }
 
-/// What the leaders of all loads append. Loads that share a shard also share its commits.
+/// The appends at the leaders of all loads. Loads that share a shard also share its commits.
 #[derive(Default)]
 struct Appends {
     /// Requests, each counted once for every shard that it reaches.

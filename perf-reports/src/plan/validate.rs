@@ -148,7 +148,7 @@ impl Prediction {
 #[derive(Debug)]
 pub(crate) struct Validation {
     pub(super) predictions: Vec<Prediction>,
-    /// What makes the measurements of those cases less trustworthy.
+    /// The reasons to trust the measurements of those cases less.
     pub(super) warnings: Vec<String>,
 }
 
