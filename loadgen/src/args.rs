@@ -1,26 +1,33 @@
 //! Command-line arguments. The parts of a scenario use the same commands and options, so these definitions
 //! serve both.
 
+mod checks;
 mod cluster;
+mod group;
 mod invocation;
+mod limit;
 mod output;
 mod parse;
 mod queue;
 mod read;
 mod security;
 mod transaction;
+mod workers;
 mod write;
 
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
-pub(crate) use cluster::{ClusterArgs, TargetArgs};
-pub(crate) use invocation::{Invocation, commands_and_options};
+pub(crate) use cluster::{ClusterArgs, DEFAULT_TOPIC, TargetArgs};
+pub(crate) use group::GroupArgs;
+pub(crate) use invocation::{Invocation, commands_and_options, file_options};
+pub(crate) use limit::LimitArgs;
 pub(crate) use output::OutputArgs;
 pub(crate) use queue::QueueArgs;
 pub(crate) use read::ReadArgs;
 pub(crate) use transaction::TransactionArgs;
+pub(crate) use workers::WorkerArgs;
 pub(crate) use write::WriteArgs;
 
 use crate::client::{ClientError, ConnectConfig};
@@ -62,6 +69,11 @@ pub(crate) enum Command {
     Groups(GroupsArgs),
     /// Run several commands concurrently or in sequence, as described in a scenario file.
     Scenario(ScenarioArgs),
+    /// Search for the highest rate at which a scenario keeps a p99 latency.
+    ///
+    /// Each step runs the scenario with scaled rates on new topics, and deletes them. Its warm-up is that of
+    /// --warmup or the scenario, or else 10 s. To shorten the steps, use --set seconds=N.
+    Limit(LimitArgs),
 }
 
 #[derive(Debug, Clone, Args)]
@@ -70,6 +82,16 @@ pub(crate) struct ProduceArgs {
     pub(crate) target: TargetArgs,
     #[command(flatten)]
     pub(crate) write: WriteArgs,
+    /// Use this many topics, named TOPIC-0, TOPIC-1 and so on, instead of one.
+    #[arg(long, value_name = "N", value_parser = parse::count)]
+    pub(crate) topics: Option<usize>,
+    /// Producers per topic. Each has its own connections and writes to all partitions; without keys, it fills
+    /// a batch before it moves on, like the Java client. By default, the threads divide the partitions.
+    #[arg(long, value_name = "N", value_parser = parse::count)]
+    pub(crate) producers: Option<usize>,
+    /// Write the intended send time into the first 16 bytes of each value, for `consume --end-to-end`.
+    #[arg(long)]
+    pub(crate) end_to_end: bool,
     /// Use an idempotent producer.
     #[arg(long)]
     pub(crate) idempotent: bool,
@@ -87,6 +109,11 @@ pub(crate) struct ConsumeArgs {
     pub(crate) target: TargetArgs,
     #[command(flatten)]
     pub(crate) read: ReadArgs,
+    /// Use this many topics, named TOPIC-0, TOPIC-1 and so on, instead of one.
+    #[arg(long, value_name = "N", value_parser = parse::count)]
+    pub(crate) topics: Option<usize>,
+    #[command(flatten)]
+    pub(crate) group: GroupArgs,
     /// Stop after this many records. By default, stop at the end offsets that the partitions had at startup.
     #[arg(long)]
     pub(crate) records: Option<u64>,
@@ -99,6 +126,18 @@ pub(crate) struct ConsumeArgs {
     /// Maximum records per second, to simulate a slow consumer; 0 means unlimited.
     #[arg(long, default_value_t = 0.0, value_parser = parse::rate)]
     pub(crate) rate: f64,
+    /// Measure the latency of the records of `produce --end-to-end`. Across hosts, it includes the difference
+    /// of their clocks.
+    #[arg(long)]
+    pub(crate) end_to_end: bool,
+    /// Pause after the warm-up until each group lags by this many records, then catch up. --seconds counts from
+    /// when the backlog is drained.
+    #[arg(long, value_name = "N", conflicts_with_all = ["records", "rate"])]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) backlog_records: Option<u64>,
+    /// The fraction of the backlog after which it counts as drained. The last 1,000 records may always remain.
+    #[arg(long, default_value_t = 1.0, value_name = "FRACTION", value_parser = parse::fraction)]
+    pub(crate) drain_ratio: f64,
     /// Verify the CRC of every batch.
     #[arg(long)]
     pub(crate) check_crcs: bool,
@@ -243,6 +282,12 @@ pub(crate) struct ScenarioArgs {
     /// Override a setting in one part, or in all parts that support it.
     #[arg(long, value_name = "[PART.]KEY=VALUE", value_parser = parse::name_and_value)]
     pub(crate) set: Vec<(String, String)>,
+    /// Multiply every rate by this factor.
+    #[arg(long, value_name = "FACTOR", value_parser = |text: &str| crate::distributions::parse_number(text, 1e-12, 1e12))]
+    pub(crate) scale: Option<f64>,
+    /// Append this text to the name of each part's topic.
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    pub(crate) topic_suffix: Option<String>,
     /// Validate the file without running it.
     #[arg(long)]
     pub(crate) check: bool,
@@ -262,6 +307,7 @@ impl Command {
             Self::Topics(_) => "topics",
             Self::Groups(_) => "groups",
             Self::Scenario(_) => "scenario",
+            Self::Limit(_) => "limit",
         }
     }
 
@@ -287,6 +333,7 @@ impl Command {
             Self::Topics(args) => &args.cluster,
             Self::Groups(args) => &args.target.cluster,
             Self::Scenario(args) => &args.cluster,
+            Self::Limit(args) => &args.scenario.cluster,
         }
     }
 }

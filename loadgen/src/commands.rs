@@ -15,20 +15,32 @@ use crate::args::Command;
 use crate::client::ClientError;
 use crate::part::Context;
 use crate::report::Report;
+use crate::topic_set::TopicSet;
 
 /// Runs a command and returns its report.
 pub(crate) fn run(command: &Command, context: &Context) -> Result<Report, ClientError> {
+    let topics = || -> Result<TopicSet, ClientError> {
+        let Context { team, link, .. } = context;
+        if let Some(topics) = &context.topics {
+            return Ok(topics.clone());
+        }
+        let topics = team.first_then_others("topics", link, || TopicSet::prepare(command, &link.stop))?;
+        team.meet(link);
+        topics.ok_or_else(|| ClientError::Usage(format!("{} has no topics", command.name())))
+    };
     match command {
-        Command::Produce(args) => produce::run(args, context),
-        Command::Consume(args) => consume::run(args, context),
-        Command::Latency(args) => latency::run(args, context),
+        Command::Produce(args) => produce::run(args, &topics()?, context),
+        Command::Consume(args) => consume::run(args, &topics()?, context),
+        Command::Latency(args) => latency::run(args, &topics()?, context),
         Command::Verify(args) => verify::run(args, context),
         Command::Soak(args) => soak::run(args, context),
         Command::Queue(args) => queue::run(args, context),
         Command::Connections(args) => connections::run(args, context),
         Command::Topics(args) => topics::run(args, context),
         Command::Groups(args) => groups::run(args, context),
-        Command::Scenario(_) => Err(ClientError::Usage("scenarios cannot be nested".to_owned())),
+        Command::Scenario(_) | Command::Limit(_) => {
+            Err(ClientError::Usage("scenarios cannot be nested".to_owned()))
+        }
     }
 }
 

@@ -1,32 +1,33 @@
 //! Executes a run: starts its parts concurrently, records them, and writes the run file at the end.
 
 use std::path::Path;
-use std::sync::mpsc::SyncSender;
-use std::sync::{Condvar, Mutex, PoisonError};
-use std::thread;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use reactor::{Builder, Instant};
 
 use crate::args::OutputArgs;
 use crate::client::{ClientError, Cluster, ClusterInfo, ConnectConfig};
-use crate::commands;
 use crate::hdr_log::HdrLog;
 use crate::host::Host;
-use crate::limits::STOP_POLL_INTERVAL;
-use crate::metrics::{MetricsUrl, Scrape};
-use crate::part::{Context, Part};
-use crate::process;
+use crate::load::{self, Load, Timing};
+use crate::metrics::Scrape;
+use crate::part::Part;
+use crate::payload::WallClock;
+use crate::process::Usage;
 use crate::progress::Progress;
 use crate::random::mix;
 use crate::recorder::{PartRecord, Recorder, RecorderSettings, Recording};
 use crate::report::Report;
 use crate::run_file::{
-    BrokerRecord, FORMAT, MetricsEntry, PartEntry, RunFile, ScenarioRecord, Tool, UsageEntry, print_json,
-    rfc_3339,
+    BrokerEntry, BrokerRecord, FORMAT, PartEntry, RunFile, ScenarioRecord, Tool, Totals, UsageEntry,
+    print_json, rfc_3339, write_json,
 };
-use crate::tally::{Message, RecorderLink, StopFlag};
+use crate::settling::Settling;
+use crate::tally::StopFlag;
+use crate::team::{START_MARGIN, Team};
+use crate::usage_series::UsageRecord;
 use crate::usage_source::UsageSource;
+use crate::workers::{Coordinator, WorkerRecord};
 
 /// The parts to run and the command line that requested them.
 pub(crate) struct Run {
@@ -39,25 +40,36 @@ pub(crate) struct Run {
 }
 
 /// The result of a run.
+#[derive(Default)]
 pub(crate) struct Outcome {
     /// The name and report of each part.
     pub(crate) reports: Vec<(String, Report)>,
     pub(crate) interrupted: bool,
     pub(crate) faults: Vec<String>,
+    /// How loadgen itself limited the run.
+    pub(crate) warnings: Vec<String>,
+    pub(crate) settling: Settling,
+    pub(crate) workers: Vec<WorkerRecord>,
 }
 
 impl Outcome {
     /// Returns the outcome of an invocation that ran nothing.
     pub(crate) fn empty() -> Self {
-        Self { reports: Vec::new(), interrupted: false, faults: Vec::new() }
+        Self::default()
     }
 }
 
-/// The start of a run, on the monotonic clock and on the wall clock.
+/// The end of the warm-up, on the monotonic clock and on the wall clock.
 #[derive(Clone, Copy)]
 struct StartTime {
     at: Instant,
     unix_ms: u64,
+}
+
+/// What generates the load.
+enum Generator<'a> {
+    Local(Load<'a>),
+    Remote(Coordinator<'a>),
 }
 
 impl Run {
@@ -65,11 +77,26 @@ impl Run {
     pub(crate) fn execute(self) -> Result<Outcome, ClientError> {
         let output = &self.output;
         let cluster = self.cluster_info()?;
-        let first_scrape = output.metrics.as_ref().map(MetricsUrl::scrape).transpose()?;
-        let start = StartTime { at: reactor::now(), unix_ms: reactor::wall_clock_ms() as u64 };
+        let usage_source = UsageSource::new(&output.pid, &output.metrics)?;
+        let (mut generator, margin) = if output.workers.hosts.is_empty() {
+            (Generator::Local(Load::prepare(&self.parts, Team::new(0, 1), &self.stop)?), Duration::ZERO)
+        } else {
+            load::prepare_topics(&self.parts, &self.stop)?;
+            (Generator::Remote(Coordinator::connect(&output.workers, &self.parts, &self.stop)?), START_MARGIN)
+        };
+        let first_scrapes: Result<Vec<_>, _> =
+            output.metrics.iter().map(|url| url.scrape().map(Some)).collect();
+        let first_scrapes = first_scrapes?;
+        let (clock, warmup) = (WallClock::now(), self.warmup());
+        let clock = WallClock { at: clock.at + margin, unix_ns: clock.unix_ns_at(clock.at + margin) };
+        let start =
+            StartTime { at: clock.at + warmup, unix_ms: clock.unix_ns_at(clock.at + warmup) / 1_000_000 };
         let seed = output.seed.unwrap_or_else(|| mix(start.at.as_ns() ^ mix(start.unix_ms)) >> 11);
-        let usage_source = UsageSource::new(output.pid, output.metrics.as_ref());
-        let hdr = output.hdr.as_deref().map(|path| HdrLog::create(path, SystemTime::now())).transpose()?;
+        let hdr = output
+            .hdr
+            .as_deref()
+            .map(|path| HdrLog::create(path, SystemTime::now() + margin + warmup))
+            .transpose()?;
         let (recorder, sender) = Recorder::start(RecorderSettings {
             started: start.at,
             interval: output.interval,
@@ -78,64 +105,70 @@ impl Run {
             hdr,
             progress: Progress::to_terminal(),
         })?;
-        let reports = self.run_parts(start, seed, usage_source.as_ref(), sender);
+        let timing = Timing { clock, warmup, interval: output.interval, seed };
+        let local_reports = match &mut generator {
+            Generator::Local(load) => load.run(timing, self.parts.len() == 1, usage_source.as_ref(), sender),
+            Generator::Remote(coordinator) => {
+                coordinator.run(timing, sender);
+                Ok(Vec::new())
+            }
+        };
         let seconds = start.at.elapsed().as_secs_f64();
         let interrupted = self.stop.is_set();
         let recording = recorder.finish();
-        let (reports, recording) = (reports?, recording?);
-        let faults: Vec<String> = reports.iter().flat_map(|report| report.faults().to_owned()).collect();
+        let (mut reports, workers) = match generator {
+            Generator::Local(_) => (local_reports?.into_iter().flatten().collect(), Vec::new()),
+            Generator::Remote(coordinator) => coordinator.finish()?,
+        };
+        let mut recording = recording?;
+        let warnings: Vec<String> = if workers.is_empty() {
+            recording.strain.saturation().map(|warning| format!("the client {warning}")).into_iter().collect()
+        } else {
+            use_usage_of_workers(&workers, &mut recording, &mut reports);
+            let named =
+                |worker: &WorkerRecord| Some(format!("worker {} {}", worker.name, worker.warning.as_ref()?));
+            workers.iter().filter_map(named).collect()
+        };
+        let mut faults: Vec<String> = reports.iter().flat_map(|report| report.faults().to_owned()).collect();
+        faults.extend(workers.iter().filter_map(WorkerRecord::fault));
+        let settling = Settling::judge(&self.parts, &recording.parts);
         if let Some(path) = output.json.as_deref() {
-            let metadata = RunMetadata { start, seed, seconds, interrupted, cluster, first_scrape };
+            let settling = settling.clone();
+            let metadata = RunMetadata {
+                start,
+                seed,
+                seconds,
+                interrupted,
+                cluster,
+                usage_source,
+                first_scrapes,
+                settling,
+                workers: workers.clone(),
+                warnings: warnings.clone(),
+            };
             self.write(path, metadata, &reports, recording, &faults)?;
         }
         let names = self.parts.iter().map(|part| part.name.clone());
-        Ok(Outcome { reports: names.zip(reports).collect(), interrupted, faults })
+        Ok(Outcome {
+            reports: names.zip(reports).collect(),
+            interrupted,
+            faults,
+            warnings,
+            settling,
+            workers,
+        })
+    }
+
+    /// Returns the warm-up from the command line, or else from the scenario.
+    fn warmup(&self) -> Duration {
+        let of_scenario = self.scenario.as_ref().map(|scenario| scenario.warmup_s);
+        Duration::from_secs_f64(self.output.warmup.or(of_scenario).unwrap_or(0.0))
     }
 
     /// Fetches the cluster ID and broker count. This also detects an unreachable broker before any part
     /// starts.
     fn cluster_info(&self) -> Result<ClusterInfo, ClientError> {
         fetch_cluster_info(&self.parts[0].command.connect_config()?)
-    }
-
-    fn run_parts(
-        &self,
-        start: StartTime,
-        seed: u64,
-        usage_source: Option<&UsageSource>,
-        sender: SyncSender<Message>,
-    ) -> Result<Vec<Report>, ClientError> {
-        let is_only_part = self.parts.len() == 1;
-        let context = |part: usize| Context {
-            link: RecorderLink {
-                part,
-                started: start.at,
-                interval: self.output.interval,
-                stop: self.stop.clone(),
-                recorder: sender.clone(),
-            },
-            seed: mix(seed ^ mix(part as u64)),
-            usage_source: usage_source.filter(|_| is_only_part).cloned(),
-            is_only_part,
-        };
-        let finished = FinishedParts::new(self.parts.len());
-        let results: Vec<Result<Report, ClientError>> = thread::scope(|scope| {
-            let mut threads = Vec::new();
-            for (index, part) in self.parts.iter().enumerate() {
-                let (context, finished) = (context(index), &finished);
-                threads.push(scope.spawn(move || {
-                    let result = run_part(part, &context, finished);
-                    if result.is_err() {
-                        context.link.stop.set();
-                    }
-                    finished.mark(index);
-                    result
-                }));
-            }
-            let failed = || Err(ClientError::Usage("a part of the run panicked".to_owned()));
-            threads.into_iter().map(|thread| thread.join().unwrap_or_else(|_| failed())).collect()
-        });
-        results.into_iter().collect()
     }
 
     fn write(
@@ -147,8 +180,12 @@ impl Run {
         faults: &[String],
     ) -> Result<(), ClientError> {
         let output = &self.output;
-        let last_scrape = output.metrics.as_ref().and_then(|url| url.scrape().ok());
-        let build = last_scrape.as_ref().or(metadata.first_scrape.as_ref()).and_then(Scrape::build_info);
+        let mut first_scrapes = recording.warm_scrapes.unwrap_or(metadata.first_scrapes).into_iter();
+        let measured = metadata.usage_source.iter().flat_map(|source| &source.0).zip(recording.brokers);
+        let brokers: Vec<BrokerEntry> = measured
+            .map(|(broker, usage)| BrokerEntry::new(broker, usage, first_scrapes.next().flatten()))
+            .collect();
+        let first = brokers.first();
         let to_entry = |((part, report), record): ((&Part, &Report), PartRecord)| PartEntry {
             name: part.name.clone(),
             command: part.command.name(),
@@ -172,30 +209,32 @@ impl Run {
             started_at: rfc_3339(metadata.start.unix_ms),
             started_unix_ms: metadata.start.unix_ms,
             seconds: metadata.seconds,
+            warmup_s: self.warmup().as_secs_f64(),
+            settling: metadata.settling,
             interrupted: metadata.interrupted,
             failed: !faults.is_empty(),
             faults: faults.to_owned(),
+            warnings: metadata.warnings,
             notes: output.notes.iter().cloned().collect(),
             host: Host::read(),
+            workers: metadata.workers,
             broker: BrokerRecord {
                 bootstrap: self.parts[0].command.bootstrap().to_owned(),
                 cluster_id: metadata.cluster.id,
                 brokers: metadata.cluster.brokers,
-                pid: output.pid,
-                command_line: output.pid.and_then(process::command_line),
-                build,
+                pid: first.and_then(|broker| broker.pid),
+                command_line: first.and_then(|broker| broker.command_line.clone()),
+                build: first.and_then(|broker| broker.build.clone()),
             },
             scenario: self.scenario.clone(),
             parts: self.parts.iter().zip(reports).zip(recording.parts).map(to_entry).collect(),
             usage: UsageEntry { client: recording.client, broker: recording.broker },
-            metrics: output.metrics.clone().map(|url| MetricsEntry {
-                url,
-                first: metadata.first_scrape,
-                last: last_scrape,
-            }),
+            totals: Totals::new(&self.parts, reports),
+            metrics: first.and_then(|broker| broker.metrics.clone()),
+            brokers,
             hdr: output.hdr.as_ref().map(|path| path.display().to_string()),
         };
-        if output.prints_json() { print_json(&file) } else { file.write(path) }
+        if output.prints_json() { print_json(&file) } else { write_json(path, &file) }
     }
 }
 
@@ -213,47 +252,23 @@ struct RunMetadata {
     seconds: f64,
     interrupted: bool,
     cluster: ClusterInfo,
-    first_scrape: Option<Scrape>,
+    usage_source: Option<UsageSource>,
+    first_scrapes: Vec<Option<Scrape>>,
+    settling: Settling,
+    workers: Vec<WorkerRecord>,
+    warnings: Vec<String>,
 }
 
-fn run_part(part: &Part, context: &Context, finished: &FinishedParts) -> Result<Report, ClientError> {
-    for dependency in &part.after {
-        finished.wait_for(*dependency, &context.link.stop);
-    }
-    let start_at = reactor::now() + part.delay;
-    while reactor::now() < start_at && !context.link.stop.is_set() {
-        thread::sleep(start_at.since(reactor::now()).min(STOP_POLL_INTERVAL));
-    }
-    let result = commands::run(&part.command, context);
-    context.link.end();
-    result.map_err(|error| if context.is_only_part { error } else { error.in_part(&part.name) })
-}
-
-/// Tracks which parts have finished, so that others can wait for them.
-struct FinishedParts {
-    parts: Mutex<Vec<bool>>,
-    changed: Condvar,
-}
-
-impl FinishedParts {
-    fn new(parts: usize) -> Self {
-        Self { parts: Mutex::new(vec![false; parts]), changed: Condvar::new() }
-    }
-
-    fn mark(&self, part: usize) {
-        self.parts.lock().unwrap_or_else(PoisonError::into_inner)[part] = true;
-        self.changed.notify_all();
-    }
-
-    /// Blocks until `part` has finished or the run is stopping.
-    fn wait_for(&self, part: usize, stop: &StopFlag) {
-        let mut parts = self.parts.lock().unwrap_or_else(PoisonError::into_inner);
-        while !parts[part] && !stop.is_set() {
-            parts = self
-                .changed
-                .wait_timeout(parts, STOP_POLL_INTERVAL)
-                .unwrap_or_else(PoisonError::into_inner)
-                .0;
+/// Replaces the coordinator's resource usage by the workers', and adds the usage to the report of a single part.
+fn use_usage_of_workers(workers: &[WorkerRecord], recording: &mut Recording, reports: &mut [Report]) {
+    let each: Option<Vec<UsageRecord>> = workers.iter().map(|worker| worker.usage.clone()).collect();
+    recording.client = each.and_then(|each| each.into_iter().reduce(UsageRecord::plus));
+    if let [report] = reports {
+        for (name, usage) in [("broker", &recording.broker), ("client", &recording.client)] {
+            if let Some(usage) = usage {
+                let before = Usage { written_bytes: Some(0), ..Usage::default() };
+                report.put_usage(name, before, usage.total(), report.work());
+            }
         }
     }
 }

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use wire::kafka::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use wire::kafka::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use wire::kafka::find_coordinator::FindCoordinatorRequest;
 use wire::kafka::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
@@ -15,7 +16,7 @@ use wire::kafka::init_producer_id::InitProducerIdRequest;
 use wire::kafka::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use wire::kafka::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponseTopic};
 use wire::kafka::{ErrorCode, Str, Uuid};
-use wire_client::brokers::{Brokers, address};
+use wire_client::brokers::{Brokers, coordinator_address};
 
 use super::connection::Connection;
 use super::error::ClientError;
@@ -46,6 +47,8 @@ pub(crate) struct PartitionLeader {
 pub(crate) struct Topic {
     pub(crate) name: Str,
     pub(crate) id: Uuid,
+    /// The number of replicas of the first partition.
+    pub(crate) replicas: usize,
     /// The partitions, sorted by index.
     pub(crate) partitions: Vec<PartitionLeader>,
 }
@@ -192,6 +195,20 @@ impl Cluster {
         Ok(())
     }
 
+    /// Deletes those of the topics that exist.
+    pub(crate) async fn delete_topics(&self, names: &[String]) -> Result<(), ClientError> {
+        let connection = self.connection().await?;
+        let names: Vec<Str> = names.iter().map(|name| name.clone().into()).collect();
+        let request = delete_topics_request(&connection, &names, self.timeout)?;
+        for topic in connection.call_with_timeout(self.timeout, &request).await?.responses {
+            if topic.error_code != 0 && topic.error_code != ErrorCode::UnknownTopicOrPartition.code() {
+                let context = format!("cannot delete topic {}", topic.name.as_deref().unwrap_or("?"));
+                return Err(ClientError::broker(context, topic.error_code, topic.error_message.as_deref()));
+            }
+        }
+        Ok(())
+    }
+
     /// Waits for a newly created topic to appear in the broker's metadata.
     async fn wait_for_topic(&self, name: &str) -> Result<Topic, ClientError> {
         let started = reactor::now();
@@ -256,18 +273,19 @@ impl Cluster {
 
     /// Opens a new connection to the coordinator of a group.
     pub(crate) async fn connect_to_group_coordinator(&self, group: &Str) -> Result<Connection, ClientError> {
-        let request = FindCoordinatorRequest { coordinator_keys: vec![group.clone()], ..Default::default() };
-        let response = self.connection().await?.call_with_timeout(self.timeout, &request).await;
-        let context = format!("cannot find the coordinator of group {group}");
-        match response.inspect_err(|_| self.reset_connection())?.coordinators.first() {
-            Some(found) if found.error_code == 0 => {
-                Connection::open(&address(&found.host, found.port), &self.config.security).await
-            }
-            Some(found) => {
-                Err(ClientError::broker(context, found.error_code, found.error_message.as_deref()))
-            }
-            None => Err(ClientError::Corrupt(context)),
-        }
+        let connection = self.connection().await?;
+        let request = if connection.version::<FindCoordinatorRequest>()? >= 4 {
+            FindCoordinatorRequest { coordinator_keys: vec![group.clone()], ..Default::default() }
+        } else {
+            FindCoordinatorRequest { key: group.clone(), ..Default::default() }
+        };
+        let response = connection.call_with_timeout(self.timeout, &request).await;
+        let response = response.inspect_err(|_| self.reset_connection())?;
+        let address = coordinator_address(&response).map_err(|code| {
+            let message = response.coordinators.first().and_then(|found| found.error_message.as_deref());
+            ClientError::broker(format!("cannot find the coordinator of group {group}"), code, message)
+        })?;
+        Connection::open(&address, &self.config.security).await
     }
 
     /// Sets configs of a group, which need not exist yet.
@@ -440,5 +458,21 @@ fn topic_from_metadata(name: &str, described: &MetadataResponseTopic) -> Result<
         return Err(failed(ErrorCode::LeaderNotAvailable.code()));
     }
     partitions.sort_unstable_by_key(|partition| partition.partition);
-    Ok(Topic { name: name.to_owned().into(), id: described.topic_id, partitions })
+    let replicas = described.partitions[0].replica_nodes.len();
+    Ok(Topic { name: name.to_owned().into(), id: described.topic_id, replicas, partitions })
+}
+
+/// Returns the request that deletes topics by name, in the version that the connection uses.
+pub(crate) fn delete_topics_request(
+    connection: &Connection,
+    names: &[Str],
+    timeout: Duration,
+) -> Result<DeleteTopicsRequest, ClientError> {
+    let state = |name: &Str| DeleteTopicState { name: Some(name.clone()), ..Default::default() };
+    let is_v6_or_later = connection.version::<DeleteTopicsRequest>()? >= 6;
+    Ok(DeleteTopicsRequest {
+        topics: if is_v6_or_later { names.iter().map(state).collect() } else { Vec::new() },
+        topic_names: if is_v6_or_later { Vec::new() } else { names.to_vec() },
+        timeout_ms: timeout.as_millis() as i32,
+    })
 }
