@@ -497,7 +497,8 @@ fn commit_that_waits_for_a_target_needs_attention_and_survives_a_crash() {
     cli.ok("topic create events -p 1 --config max.message.bytes=5000");
     channel.declare("reader", Table::default().with("x-source", "events")).unwrap();
     let (mut worker, mut total) = (Worker::new(&node), 0);
-    // Each message is a chunk, and most are staged. The limit must fall while they are delivered.
+    // Each message is a chunk, and most are staged. Compaction, which rejects them for lack of a key,
+    // must begin while they are delivered.
     loop {
         let before = total;
         total = 2 * total + 200;
@@ -508,25 +509,26 @@ fn commit_that_waits_for_a_target_needs_attention_and_survives_a_crash() {
         worker.0.session.send(&TxCommit {}.into());
         worker.0.stream.write_all(&worker.0.session.take_output()).unwrap();
         eventually_within(LONG_TIMEOUT, "a chunk arrives", || length(&mut channel, "reader") > before);
-        cli.ok("topic alter events -c max.message.bytes=1000");
+        cli.ok("topic alter events -c cleanup.policy=compact");
         if length(&mut channel, "reader") < total - 20 {
             break;
         }
-        cli.ok("topic alter events -c max.message.bytes=5000");
+        cli.ok("topic alter events -c cleanup.policy=delete");
         worker.0.receive().unwrap();
         channel.publish("", "in", b"order").unwrap();
     }
     let is_listed = || {
         let status = cli.ok("status");
-        status.contains("holds up 1 committed transaction") && status.contains("queue describe reader")
+        status.contains("holds up 1 committed transaction") && status.contains("the operation failed")
     };
     eventually("the commit is listed", is_listed);
     node.broker.kill();
     node.broker.restart();
     let mut channel = node.guest();
+    eventually("the commit is listed again", is_listed);
     assert!(length(&mut channel, "reader") < total);
     assert_eq!(length(&mut channel, "in"), 0);
-    cli.ok("topic alter events -c max.message.bytes=5000");
+    cli.ok("topic alter events -c cleanup.policy=delete");
     eventually_within(LONG_TIMEOUT, "the rest arrives", || length(&mut channel, "reader") >= total);
     eventually("the entry ends", || !is_listed());
     assert_eq!([length(&mut channel, "in"), length(&mut channel, "reader")], [0, total]);
