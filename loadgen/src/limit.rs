@@ -24,6 +24,9 @@ use crate::run_file::{print_json, rfc_3339, write_json};
 use crate::scenario::Scenario;
 use crate::summary::number;
 
+/// Runs a parsed command, given its command line.
+type Execute = fn(Invocation, Vec<String>) -> Result<Outcome, ClientError>;
+
 /// The warm-up of each step, unless the scenario or the command line has one.
 const WARMUP_DEFAULT_S: f64 = 10.0;
 
@@ -32,6 +35,7 @@ pub(crate) fn run(
     args: &LimitArgs,
     output: &OutputArgs,
     command_line: &[String],
+    execute: Execute,
 ) -> Result<Outcome, ClientError> {
     let warmup_s = check(args, output)?;
     if args.scenario.check {
@@ -47,7 +51,7 @@ pub(crate) fn run(
         let index = search.steps.len() + 1;
         let path = args.out.join(format!("step-{index:02}.json"));
         let own = [format!("--scale={scale}"), format!("--topic-suffix=-limit-{started_ms:x}-{index}")];
-        let text = run_step([scenario_line.as_slice(), &own].concat(), &path).inspect_err(|_| {
+        let text = run_step([scenario_line.as_slice(), &own].concat(), &path, execute).inspect_err(|_| {
             if index > 1 {
                 eprintln!("loadgen: step {index} failed. {}", search.conclusion(args.p99_ms));
             }
@@ -151,13 +155,13 @@ fn as_scenario(command_line: &[String]) -> Result<Vec<String>, ClientError> {
 }
 
 /// Runs one step, deletes its topics, and returns the text of its run file.
-fn run_step(command_line: Vec<String>, path: &Path) -> Result<String, ClientError> {
+fn run_step(command_line: Vec<String>, path: &Path, execute: Execute) -> Result<String, ClientError> {
     let mut invocation =
         Invocation::parse(&command_line).map_err(|error| ClientError::Usage(error.to_string()))?;
     invocation.output.json = Some(path.to_owned());
     let Command::Scenario(args) = &invocation.command else { unreachable!("a step is a scenario") };
     let parts = Scenario::read(args, invocation.output.warmup)?.parts;
-    let outcome = crate::execute(invocation, command_line);
+    let outcome = execute(invocation, command_line);
     let deleted = delete_topics(&parts);
     outcome?;
     deleted?;

@@ -55,6 +55,7 @@ mod samples;
 mod scenario;
 mod send_stats;
 mod sender;
+mod serde_forms;
 mod settling;
 mod strain;
 mod summary;
@@ -106,7 +107,7 @@ fn execute(invocation: Invocation, command_line: Vec<String>) -> Result<Outcome,
     let Invocation { output, command, settings, argv } = invocation;
     let name = command.name().to_owned();
     let (parts, scenario) = match command {
-        Command::Limit(args) => return limit::run(&args, &output, &command_line),
+        Command::Limit(args) => return limit::run(&args, &output, &command_line, execute),
         Command::Scenario(args) => {
             let Scenario { parts, record } = Scenario::read(&args, output.warmup)?;
             if args.check {

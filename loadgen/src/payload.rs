@@ -15,7 +15,7 @@ use serde_derive::{Deserialize, Serialize};
 
 use crate::limits::PAYLOAD_POOL_BYTES;
 use crate::random::Rng;
-use crate::workers::protocol::instant;
+use crate::serde_forms::instant;
 
 /// Size of the latency stamp at the start of a value.
 pub(crate) const STAMP_BYTES: usize = 16;

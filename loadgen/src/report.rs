@@ -7,7 +7,7 @@ use serde_derive::{Deserialize, Serialize};
 
 use crate::histogram::{Histogram, PERCENTILES};
 use crate::process::Usage;
-use crate::workers::protocol::{Name, name};
+use crate::serde_forms::{Name, name};
 
 /// The value of a result or a setting.
 #[derive(Clone, Debug, PartialEq, Deserialize)]

@@ -27,7 +27,8 @@ use crate::tally::StopFlag;
 use crate::team::{START_MARGIN, Team};
 use crate::usage_series::UsageRecord;
 use crate::usage_source::UsageSource;
-use crate::workers::{Coordinator, WorkerRecord};
+use crate::workers::Coordinator;
+use crate::workers::record::WorkerRecord;
 
 /// The parts to run and the command line that requested them.
 pub(crate) struct Run {

@@ -17,7 +17,7 @@ use crate::report::{Latency, Report, Rows};
 use crate::settling::Settling;
 use crate::usage_series::UsageRecord;
 use crate::usage_source::MeasuredBroker;
-use crate::workers::WorkerRecord;
+use crate::workers::record::WorkerRecord;
 
 /// The format version. It is incremented when a field is removed or changes meaning.
 pub(crate) const FORMAT: u32 = 1;

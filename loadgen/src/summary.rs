@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use crate::histogram::PERCENTILES;
 use crate::report::{Report, Value};
-use crate::workers::WorkerRecord;
+use crate::workers::record::WorkerRecord;
 
 /// The lines about the load, as a label and its phrases. `{name}` stands for a result, and a phrase is left out
 /// if the report lacks that result.

@@ -23,8 +23,8 @@ use crate::arrivals::Arrivals;
 use crate::histogram::Histogram;
 use crate::limits::STOP_POLL_INTERVAL;
 use crate::samples::SampleLog;
+use crate::serde_forms::{Name, instant, name};
 use crate::strain::{Strain, StrainMeter};
-use crate::workers::protocol::{Name, instant, name};
 
 /// A flag that ends the run early. It is set by a signal or by a failed part.
 #[derive(Clone, Debug, Default)]

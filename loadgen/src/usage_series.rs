@@ -4,8 +4,8 @@ use reactor::Instant;
 use serde_derive::{Deserialize, Serialize};
 
 use crate::process::Usage;
+use crate::serde_forms::{Name, name};
 use crate::usage_source::UsageSource;
-use crate::workers::protocol::{Name, name};
 
 /// A time series of one process's resource usage.
 pub(crate) struct UsageSeries {

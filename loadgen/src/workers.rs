@@ -13,7 +13,8 @@
 mod clock;
 mod files;
 mod merge;
-pub(crate) mod protocol;
+mod protocol;
+pub(crate) mod record;
 mod remote;
 mod worker;
 
@@ -22,11 +23,11 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
 use reactor::Instant;
-use serde_derive::Serialize;
 
 use self::clock::Offset;
 use self::files::PackedArguments;
 use self::protocol::{PackedPart, Request, Response, SILENCE_MAX, WorkerResults};
+use self::record::WorkerRecord;
 use self::remote::{Event, EventKind, Remote};
 pub(crate) use self::worker::serve;
 use crate::args::{Command, WorkerArgs};
@@ -39,7 +40,6 @@ use crate::payload::WallClock;
 use crate::report::{Report, Value};
 use crate::strain::StrainSeries;
 use crate::tally::{Message, StopFlag};
-use crate::usage_series::UsageRecord;
 
 /// How long a remote shell may take to start a worker.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -49,35 +49,6 @@ const EVENTS_QUEUED_MAX: usize = 256;
 
 /// The number of probes in one measurement of a clock.
 const CLOCK_PROBES: u32 = 16;
-
-/// An element of `workers` in the run file.
-#[derive(Clone, Debug, Serialize)]
-pub(crate) struct WorkerRecord {
-    pub(crate) name: String,
-    host: Option<Host>,
-    /// The records of each part after the warm-up, as far as they were reported.
-    pub(crate) records: Vec<u64>,
-    pub(crate) usage: Option<UsageRecord>,
-    saturated_s: f64,
-    late_s: f64,
-    clock_offset_ms: f64,
-    pub(crate) clock_error_ms: Option<f64>,
-    /// Why the worker delivered no results.
-    pub(crate) lost: Option<String>,
-    /// How the worker limited the run.
-    pub(crate) warning: Option<String>,
-}
-
-impl WorkerRecord {
-    /// Returns the fault of a run that lost this worker.
-    pub(crate) fn fault(&self) -> Option<String> {
-        let reason = self.lost.as_ref()?;
-        Some(format!(
-            "worker {} was lost, so the run was stopped and its results lack that share: {reason}",
-            self.name
-        ))
-    }
-}
 
 /// The workers of one run. Dropping this ends them.
 pub(crate) struct Coordinator<'a> {

@@ -1,13 +1,8 @@
 //! The messages between the coordinator and a worker: one line of JSON each, after the worker's [`greeting`].
 
-use std::collections::BTreeSet;
 use std::io::{self, BufRead, Read as _};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use reactor::Instant;
-use serde::de::{Deserialize, Deserializer, Error as _};
-use serde::ser::Serializer;
 use serde_derive::{Deserialize, Serialize};
 
 use super::files::PackedArguments;
@@ -29,9 +24,6 @@ pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 const LINE_BYTES_MAX: u64 = 256 << 20;
-
-/// Maximum number of different names and descriptions of latencies.
-const NAMES_MAX: usize = 256;
 
 /// A message from the coordinator.
 #[derive(Serialize, Deserialize)]
@@ -96,38 +88,5 @@ pub(super) fn read_line(input: &mut impl BufRead) -> io::Result<Vec<u8>> {
         Some(b'\n') => Ok(line),
         _ if length as u64 == LINE_BYTES_MAX => Err(io::Error::other("a message is too long")),
         _ => Err(io::ErrorKind::UnexpectedEof.into()),
-    }
-}
-
-/// A name or description of a latency, which is a constant in the worker.
-pub(crate) type Name = &'static str;
-
-/// Deserializes a [`Name`]. Each different one is allocated once, and never freed.
-pub(crate) fn name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Name, D::Error> {
-    static NAMES: Mutex<BTreeSet<Name>> = Mutex::new(BTreeSet::new());
-    let text = String::deserialize(deserializer)?;
-    let mut names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
-    match names.get(text.as_str()) {
-        Some(name) => Ok(name),
-        None if names.len() < NAMES_MAX => {
-            let name = text.leak();
-            names.insert(name);
-            Ok(name)
-        }
-        None => Err(D::Error::custom("too many names of latencies")),
-    }
-}
-
-/// Serializes an [`Instant`] as nanoseconds.
-pub(crate) mod instant {
-    use super::{Deserialize, Deserializer, Instant, Serializer};
-
-    #[allow(clippy::trivially_copy_pass_by_ref, reason = "signature required by `serde(with)`")]
-    pub(crate) fn serialize<S: Serializer>(at: &Instant, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_u64(at.as_ns())
-    }
-
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Instant, D::Error> {
-        u64::deserialize(deserializer).map(Instant::from_ns)
     }
 }

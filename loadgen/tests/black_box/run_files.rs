@@ -242,7 +242,7 @@ fn metrics_are_recorded_and_provide_broker_usage() {
 #[test]
 fn warmup_is_left_out_and_every_broker_is_listed() {
     let pids = [std::process::id(), std::os::unix::process::parent_id()];
-    let line = "latency --partitions 1 --rate 500 --size 20 --warmup 0.5 --seconds 0.4 --interval 0.2";
+    let line = "latency --partitions 1 --rate 500 --size 20 --warmup 2 --seconds 0.4 --interval 0.2";
     let run = Fixture::new().run(&format!("{line} --pid {} --pid {}", pids[0], pids[1]), 0);
     let (part, brokers) = (&run["parts"][0], &run["brokers"]);
     let count = |name: &str| part["results"][name].as_u64().unwrap();
@@ -250,7 +250,7 @@ fn warmup_is_left_out_and_every_broker_is_listed() {
     assert_eq!(count("records_due"), count("records"));
     assert_eq!(sum(&part["intervals"], "records"), count("records"));
     assert_eq!(run["totals"]["produced_value_bytes"], 20 * count("records"));
-    assert_eq!(run["warmup_s"], 0.5);
+    assert_eq!(run["warmup_s"], 2.0);
     assert!(run["settled"].is_null(), "two intervals are too few to tell");
     assert_eq!([&brokers[0]["pid"], &brokers[1]["pid"]], [pids[0], pids[1]]);
     let cpu_s = |usage: &Value| usage["cpu_s"].as_f64().unwrap();

@@ -84,7 +84,7 @@ class MergedResults(unittest.TestCase):
         nodes = corelane_nodes(3)
         with serving(*nodes):
             options = [f"--pid={node.pid}" for node in nodes]
-            self.check("corelane", nodes[0].address, *options, "--set=replication_factor=3")
+            self.check("corelane", nodes[0].address, *options, "--set", "replication_factor=3")
 
     def test_kafka(self) -> None:
         address = f"{BROKER_HOST}:9092"
@@ -96,7 +96,7 @@ class MergedResults(unittest.TestCase):
     def check(self, broker: str, address: str, *options: str) -> None:
         samples = WORK / unique()
         samples.mkdir()
-        arguments = ["scenario", str(WORKLOAD), "--warmup=15", "--set=seconds=20", f"--note=broker={broker}"]
+        arguments = ["scenario", str(WORKLOAD), "--warmup=15", "--set", "seconds=20", f"--note=broker={broker}"]
         run = Run(address, *arguments, *options, LOADGEN_SAMPLES=str(samples))
         file = run.finish()
         if directory := os.environ.get("RUN_FILES"):
