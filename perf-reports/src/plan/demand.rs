@@ -68,7 +68,7 @@ impl Demand {
     }
 
     pub(super) fn partitions(&self) -> f64 {
-        self.total(|topic| topic.workload.topics * topic.workload.partitions)
+        self.total(|topic| topic.workload.all_partitions())
     }
 
     /// Returns the total number of partition replicas.
@@ -76,13 +76,22 @@ impl Demand {
         self.total(|topic| topic.workload.all_replicas())
     }
 
-    /// Returns the part of a total `amount` that falls on the busiest of `nodes`. A replica cannot be split, so
-    /// that is an even part, and the largest excess that the replicas of one topic leave.
+    /// Returns the part of a total `amount` that falls on the busiest of `nodes`, if all replicas share it.
     pub(super) fn busiest(&self, nodes: f64, amount: impl Fn(&Topic) -> f64) -> f64 {
-        let nodes = nodes.min(self.replicas());
+        self.divided(nodes, amount, Workload::all_replicas)
+    }
+
+    /// Returns the part of a total `amount` that falls on the busiest of `nodes`, if only leaders share it.
+    pub(super) fn busiest_leader(&self, nodes: f64, amount: impl Fn(&Topic) -> f64) -> f64 {
+        self.divided(nodes, amount, Workload::all_partitions)
+    }
+
+    /// Returns an even part of `amount`, and the largest excess that the indivisible `units` of one topic leave.
+    fn divided(&self, nodes: f64, amount: impl Fn(&Topic) -> f64, units: fn(&Workload) -> f64) -> f64 {
+        let nodes = nodes.min(self.total(|topic| units(&topic.workload)));
         let excess = |topic: &Topic| {
-            let replicas = topic.workload.all_replicas();
-            amount(topic) * ((replicas / nodes).ceil() / replicas - 1.0 / nodes)
+            let units = units(&topic.workload);
+            amount(topic) * ((units / nodes).ceil() / units - 1.0 / nodes)
         };
         self.total(&amount) / nodes + self.topics.iter().map(excess).fold(0.0, f64::max)
     }

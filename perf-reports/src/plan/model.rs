@@ -302,7 +302,9 @@ impl Costs {
 
     fn cores(&self, traffic: &Traffic, cluster: &Cluster, client: Client) -> Cores {
         let doublings = (traffic.shards / cluster.nodes / cluster.linear_shards).log2().max(0.0);
-        let brokers = self.cpu.apply(amounts(&CPU, traffic)) * (2.0 / GAIN_PER_DOUBLING).powf(doublings);
+        let cpu = |traffic: &Traffic| self.cpu.apply(amounts(&CPU, traffic));
+        let leading = (cluster.leader_skew - 1.0) * cpu(&traffic.of_leaders());
+        let brokers = (cpu(traffic) + leading) * (2.0 / GAIN_PER_DOUBLING).powf(doublings);
         let clients = self.clients[client as usize].apply(amounts(&CLIENT_CPU, traffic));
         Cores::new(traffic, brokers, clients)
     }

@@ -140,14 +140,16 @@ impl Sizing<'_> {
     pub(super) fn load_with(&self, requested: &Demand, nodes: f64, disks: f64) -> NodeLoad {
         // A node holds at most one replica of a partition.
         let demand = &requested.changed(|topic| topic.workload.replicas = topic.workload.replicas.min(nodes));
-        let (node, cluster) = (self.node, self.cluster(demand, nodes, disks));
         let (used_nodes, replicas) = (nodes.min(demand.replicas()), demand.workload().replicas);
-        let (ingress, egress) =
-            (demand.busiest(nodes, |topic| topic.ingress), demand.busiest(nodes, Topic::egress));
+        let ingress = demand.busiest(nodes, |topic| topic.ingress);
+        let led = demand.busiest_leader(nodes, |topic| topic.ingress);
+        let egress = demand.busiest_leader(nodes, Topic::egress);
+        let leader_skew = (led / ingress).max(egress / demand.busiest(nodes, Topic::egress)).max(1.0);
+        let (node, cluster) = (self.node, Cluster { leader_skew, ..self.cluster(demand, nodes, disks) });
         // Only leaders upload to the bucket, and its cache is assumed never to have what consumers read from it.
         let (uploads, read_share) = demand.tiering.map_or((0.0, 0.0), |tiering| (1.0, tiering.read_share));
         let network_in = ingress * replicas + egress * read_share;
-        let network_out = egress + ingress * (replicas - 1.0 + uploads);
+        let network_out = egress + led * (replicas - 1.0 + uploads);
         let network_share = network_in.max(network_out) / node.network_bytes_per_s;
 
         // The model spreads a load evenly, so it gets the rates at which its nodes are as busy as the busiest.
@@ -174,7 +176,7 @@ impl Sizing<'_> {
         };
 
         let disk_written = usage.disk_bytes_per_s / used_nodes * node.disk_error.at(demand.scenario);
-        let disk_read = egress * demand.cold_share + ingress * uploads;
+        let disk_read = egress * demand.cold_share + led * uploads;
         let disk_busy = disk_written / node.write_bytes_per_s + disk_read / node.read_bytes_per_s;
         let appended = usage.stored_bytes_per_s / used_nodes;
         let retained = |topic: &Topic| {
@@ -185,7 +187,18 @@ impl Sizing<'_> {
         };
         let disk_space = demand.busiest(nodes, retained);
         let for_space = demand.disks(nodes, disk_space, node.disk_bytes * DISK_FILL_MAX, retained);
-        let for_bandwidth = demand.disks(nodes, disk_busy, node.load_max, |topic| topic.ingress);
+        // All reads of a partition come from the one disk that also writes its leader.
+        let leader_busy = |topic: &Topic| {
+            let read = topic.egress() * demand.cold_share + topic.ingress * uploads;
+            let written = topic.ingress * disk_written / (ingress * replicas);
+            (written / node.write_bytes_per_s + read / node.read_bytes_per_s)
+                / topic.workload.all_partitions()
+        };
+        let for_bandwidth = if demand.topics.iter().any(|topic| leader_busy(topic) > node.load_max) {
+            f64::INFINITY
+        } else {
+            demand.disks(nodes, disk_busy, node.load_max, |topic| topic.ingress)
+        };
         let lacks_producers = |stream: &Stream| stream.producers_needed > stream.load.workload.producers;
         NodeLoad {
             workloads: streams.iter().map(|stream| stream.load.workload).collect(),

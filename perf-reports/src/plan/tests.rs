@@ -486,3 +486,28 @@ fn alternatives_name_the_input_that_costs_the_machines() {
     assert_eq!((&rows[1]["change"], &rows[1]["nodes"]), (&json!("without topic 2"), &json!(1.0)));
     assert!(rows.iter().any(|row| row["change"] == "half the retention" && row["nodes"] == 3.0), "{rows:?}");
 }
+
+#[test]
+fn leader_of_one_partition_does_all_the_serving() {
+    let with = |options| plan(&format!("--ingress 60 --replicas 3 --nodes 5 --cores 8 --nic 1 {options}"));
+    let one = with("--partitions 1 --cold 100");
+    assert_eq!(one["suffices"], false);
+    for (name, expected) in
+        [("network_in_mb_per_s", 60.0), ("network_out_mb_per_s", 180.0), ("disk_read_mb_per_s", 60.0)]
+    {
+        assert_near(figure(&one, name), expected);
+    }
+    // A leader's work for its consumers does not depend on the followers.
+    let reading = |replicas| {
+        let busy = |fan_out| {
+            let options = format!("--replicas {replicas} --spare-nodes 0 --nodes 3 --fan-out {fan_out}");
+            figure(&plan(&format!("--ingress 1 --partitions 1 --cores 8 {options}")), "cpu_cores_busy")
+        };
+        busy(5) - busy(0)
+    };
+    assert!((0.8..1.25).contains(&(reading(3) / reading(1))), "{} and {}", reading(3), reading(1));
+    // The node has two replicas on a disk each, but one of those disks serves all its reads.
+    let options =
+        "--ingress 2 --partitions 2 --replicas 3 --nodes 3 --spare-nodes 0 --disks-max 2 --cold 100";
+    assert_eq!(plan(&format!("{options} --fan-out 80 --disk-speed 100MB/s"))["suffices"], false);
+}

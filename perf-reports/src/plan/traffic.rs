@@ -47,6 +47,8 @@ pub(super) struct Cluster {
     pub(super) round_trip_s: f64,
     /// The shards of a node up to which its throughput grows linearly.
     pub(super) linear_shards: f64,
+    /// The factor by which a node's share of the leaders exceeds its share of the replicas.
+    pub(super) leader_skew: f64,
 }
 
 impl Cluster {
@@ -61,6 +63,7 @@ impl Cluster {
             disk_bytes_per_s: None,
             round_trip_s: 0.0,
             linear_shards: f64::INFINITY,
+            leader_skew: 1.0,
         }
     }
 
@@ -193,6 +196,23 @@ impl Traffic {
                 traffic.receives + traffic.sends + traffic.queue_rounds + 2.0 * traffic.pushes;
         }
         traffic
+    }
+
+    /// Returns the CPU work that only leaders do. It includes half of each push, as the follower does the rest.
+    pub(super) fn of_leaders(&self) -> Self {
+        Self {
+            nodes: 0.0,
+            batches: 0.0,
+            stored_bytes: 0.0,
+            cached_bytes: 0.0,
+            segment_writes: 0.0,
+            commits: 0.0,
+            pushes: self.pushes / 2.0,
+            pushed_bytes: self.pushed_bytes / 2.0,
+            encrypted_bytes: (self.encrypted_bytes - self.pushed_bytes).max(0.0),
+            encrypted_transfers: (self.encrypted_transfers - self.pushes).max(0.0),
+            ..*self
+        }
     }
 
     /// Adds the part of a load's traffic that does not depend on other loads.

@@ -106,9 +106,13 @@ impl Default for Workload {
 }
 
 impl Workload {
+    pub(super) fn all_partitions(&self) -> f64 {
+        self.topics * self.partitions
+    }
+
     /// Returns the partition replicas of all topics.
     pub(super) fn all_replicas(&self) -> f64 {
-        self.topics * self.partitions * self.replicas
+        self.all_partitions() * self.replicas
     }
 }
 
