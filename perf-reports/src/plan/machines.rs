@@ -168,13 +168,6 @@ pub(super) fn conditions(
         conditions
             .push("With one replica, losing a disk loses its records; consider --replicas 3.".to_owned());
     }
-    if requirements.spare_nodes() >= requirements.replication {
-        conditions.push(
-            "The spare machines only cover load: with that many nodes down, some partitions have no \
-             replica."
-                .to_owned(),
-        );
-    }
     if requirements.spare_nodes() > 1 {
         conditions.push(
             "Set cluster.voters=5, so that leaders can be elected with up to two voters down.".to_owned(),

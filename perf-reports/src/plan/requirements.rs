@@ -10,6 +10,9 @@ use super::workload::{Client, MQTT_PARTITIONS_MAX, Protocol, Workload};
 use crate::number::compact;
 use crate::units::{self, format_duration, format_size};
 
+/// The highest value of `cluster.voters`.
+const VOTERS_MAX: u32 = 5;
+
 /// The load and the constraints to plan for. Byte counts refer to the payload after any producer compression.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Requirements {
@@ -71,7 +74,8 @@ pub(crate) struct Requirements {
     /// Maximum planned utilization of CPU, network and disk bandwidth, in percent.
     #[arg(long, value_name = "%", default_value_t = 70.0, value_parser = percent)]
     pub(super) load_max: f64,
-    /// Number of node failures to tolerate [default: 1 with replication, otherwise 0].
+    /// Number of node failures to tolerate: at most 2, and half of --replicas [default: 1 with replication,
+    /// otherwise 0].
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(..=31))]
     pub(super) spare_nodes: Option<u32>,
 }
@@ -235,8 +239,21 @@ impl Requirements {
         if self.cold + self.remote_reads.unwrap_or(0.0) > 100.0 {
             return Err("specify --cold and --remote-reads that add up to at most 100".to_owned());
         }
-        // The survivors must be a majority, so that leaders can be elected.
+        // An election needs half of a partition's replicas, and a majority of the voters.
         let (spare, replicas) = (self.spare_nodes(), self.replication);
+        if spare > VOTERS_MAX / 2 {
+            return Err(format!(
+                "a cluster has at most {VOTERS_MAX} voters, which {spare} failed nodes can leave without a majority; \
+                 specify --spare-nodes {} or fewer",
+                VOTERS_MAX / 2
+            ));
+        } else if spare > replicas / 2 {
+            return Err(format!(
+                "--spare-nodes {spare} needs --replicas {} or more, so that every partition can elect a leader while \
+                 that many nodes are down",
+                2 * spare
+            ));
+        }
         let fewest = replicas.max(2 * spare + 1);
         if self.nodes.is_some_and(|nodes| nodes < fewest) {
             return Err(format!(

@@ -125,6 +125,10 @@ fn invalid_options_are_rejected() {
     assert!(parse("--topic tls").unwrap_err().contains("unexpected argument '--tls'"));
     for (options, expected) in [
         ("--nodes 2 --replicas 2", "need --nodes 3 or more"),
+        ("--replicas 1 --nodes 3 --spare-nodes 1", "needs --replicas 2 or more"),
+        ("--replicas 2 --nodes 5 --spare-nodes 2", "needs --replicas 4 or more"),
+        ("--replicas 3 --spare-nodes 2", "needs --replicas 4 or more"),
+        ("--replicas 7 --nodes 7 --spare-nodes 3", "at most 5 voters"),
         ("--protocol mqtt --topic ingress=1", "--topic applies only to Kafka"),
     ] {
         let result = plan_from(&PROFILE, options);
@@ -271,7 +275,7 @@ fn chooses_fewest_and_then_smallest_machines() {
         ("--disk 11TB --replicas 3", "Three machines"),
         // One node out of two is not a majority.
         ("--replicas 2", "Three machines"),
-        ("--disk 4TB --spare-nodes 2", "Five machines"),
+        ("--disk 11TB --replicas 4 --spare-nodes 2", "Five machines"),
         // Each partition retains 1.5 TB, and cannot be split.
         ("--disk 3TB --disks-max 8 --partitions 6", "One machine with 8 cores, 6 × 3 TB"),
     ] {
