@@ -37,14 +37,18 @@ pub(crate) struct Tolerances {
 }
 
 impl Tolerances {
-    fn for_metric(&self, metric: &str) -> Option<f64> {
-        let name = metric.rsplit('/').next().unwrap_or(metric);
-        if let Some(tolerance) = self.named.get(metric).or_else(|| self.named.get(name)) {
-            return Some(*tolerance);
-        }
-        let (_, tolerance) = TOLERANCES.iter().find(|(suffix, _)| name.ends_with(suffix))?;
-        Some(self.all.unwrap_or(*tolerance))
+    fn explicit(&self, metric: &str) -> Option<f64> {
+        self.named.get(metric).or_else(|| self.named.get(without_part(metric))).copied()
     }
+
+    fn default_for(&self, metric: &metrics::Metric) -> Option<f64> {
+        let (_, tolerance) = TOLERANCES.iter().find(|(suffix, _)| metric.name.ends_with(suffix))?;
+        (metric.better != Better::Neither).then_some(self.all.unwrap_or(*tolerance))
+    }
+}
+
+fn without_part(metric: &str) -> &str {
+    metric.rsplit('/').next().unwrap_or(metric)
 }
 
 /// The result of a check.
@@ -106,7 +110,8 @@ pub(crate) fn check(
         check_workload(runs, &reference, tolerances, &mut result)?;
     }
     for name in tolerances.named.keys() {
-        if !result.lines.iter().any(|line| line.contains(name.as_str())) {
+        let mut checked = result.metrics.iter().filter_map(|metric| metric["name"].as_str());
+        if !checked.any(|metric| metric == name || without_part(metric) == name) {
             return Err(ReportError::invalid_input(format!(
                 "a tolerance was given for {name}, but no run has that metric"
             )));
@@ -122,8 +127,21 @@ fn check_workload(
     result: &mut CheckResult,
 ) -> Result<(), ReportError> {
     let label = runs.iter().map(|run| run.label.as_str()).collect::<Vec<_>>().join(", ");
+    for run in baseline {
+        if run.is_unsettled() {
+            return Err(ReportError::invalid_input(format!(
+                "baseline run {} had not settled ({}); repeat it with a longer --warmup or a lower rate",
+                run.path.display(),
+                run.unsettled().unwrap_or_default().join("; ")
+            )));
+        }
+        result.warnings.extend(run.warnings().iter().map(|warning| format!("Baseline: {warning}")));
+    }
     for run in runs {
         result.warnings.extend(run.warnings());
+        if run.is_unsettled() {
+            result.regressions.push(format!("{} had not settled, so it cannot pass", run.label));
+        }
         if run.failed {
             result.regressions.push(format!(
                 "{} failed its own checks: {}",
@@ -140,9 +158,8 @@ fn check_workload(
     let before: Vec<_> = baseline.iter().map(|run| metrics::extract(run)).collect();
     for metric in &before[0] {
         let name = &metric.name;
-        let Some(tolerance) = tolerances.for_metric(name).filter(|_| metric.better != Better::Neither) else {
-            continue;
-        };
+        let explicit = tolerances.explicit(name);
+        let Some(tolerance) = explicit.or(tolerances.default_for(metric)) else { continue };
         let values = |runs: &[Vec<metrics::Metric>]| {
             median(&runs.iter().filter_map(|metrics| metrics::find(metrics, name)).collect::<Vec<_>>())
         };
@@ -155,7 +172,11 @@ fn check_workload(
         };
         let ratio_now = ratio::between(before, now);
         let limit = 1.0 + tolerance;
-        let (is_regression, allowed) = match better {
+        let (is_regression, allowed) = match explicit.map_or(better, |_| metric.better) {
+            Better::Neither if explicit.is_some() => (
+                ratio_now > limit || ratio_now < 1.0 / limit,
+                format!("{} to {}", format_ratio(1.0 / limit), format_ratio(limit)),
+            ),
             Better::Neither => (false, "any, because it follows from the load".to_owned()),
             Better::Lower => (ratio_now > limit, format!("at most {}", format_ratio(limit))),
             Better::Higher => (ratio_now < 1.0 / limit, format!("at least {}", format_ratio(1.0 / limit))),
@@ -253,6 +274,31 @@ mod tests {
             result.lines.iter().any(|line| line.contains("latency_p99.9_ms")),
             "checked because it was named"
         );
+    }
+
+    #[test]
+    fn named_metric_is_always_judged() {
+        let at = |mb_per_s: f64| {
+            let mut run = run_json(RunParams { mb_per_s, ..RunParams::default() });
+            run["parts"][0]["results"]["records_due"] = json!(4000);
+            run["parts"][0]["results"]["client_cpu_s_per_gb"] = json!(mb_per_s);
+            [run_from_json("a", &run)]
+        };
+        let with = |name: &str| {
+            let tolerances = Tolerances { all: None, named: [(name.to_owned(), 0.01)].into() };
+            check(&at(180.0), &at(200.0), &tolerances).map(|result| result.regressions.len()).ok()
+        };
+        assert_eq!(["records_per_s", "client_cpu_s_per_gb", "p99"].map(with), [Some(1), Some(1), None]);
+    }
+
+    #[test]
+    fn unsettled_run_neither_passes_nor_is_a_baseline() {
+        let mut cold = run_json(RunParams::default());
+        (cold["settled"], cold["unsettled"]) = (json!(false), json!(["the p50 fell"]));
+        let (cold, warm) = ([run_from_json("cold", &cold)], [run("warm", RunParams::default())]);
+        let error = check(&warm, &cold, &Tolerances::default()).unwrap_err().to_string();
+        assert!(error.contains("had not settled (the p50 fell)"), "{error}");
+        assert_eq!(check(&cold, &warm, &Tolerances::default()).unwrap().regressions.len(), 1);
     }
 
     #[test]

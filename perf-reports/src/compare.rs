@@ -99,8 +99,7 @@ pub(crate) fn compare(pairs: &[(Run, Run)], settings: Settings) -> Result<Compar
     }
     let trends = warming_up(pairs, &rows, &settings);
     let mut runs = pairs.iter().flat_map(|(first, second)| [first, second]);
-    let is_unsettled =
-        !trends.is_empty() || runs.any(|run| run.unsettled().is_some_and(|why| !why.is_empty()));
+    let is_unsettled = !trends.is_empty() || runs.any(Run::is_unsettled);
     for row in rows.iter_mut().filter(|row| is_unsettled && row.verdict != Verdict::NotJudged) {
         row.verdict = Verdict::Unsettled;
     }

@@ -23,6 +23,11 @@ const LAG_GROWTH_MAX_S: f64 = 0.5;
 const TREND_RUNS_MIN: usize = 3;
 
 impl Run {
+    /// Returns whether the run is known not to have settled.
+    pub(crate) fn is_unsettled(&self) -> bool {
+        self.settled == Some(false) || self.unsettled().is_some_and(|reasons| !reasons.is_empty())
+    }
+
     /// Returns why the run had not settled, which is empty if it had. Returns `None` if that is unknown.
     pub(crate) fn unsettled(&self) -> Option<Vec<String>> {
         match (&self.unsettled, self.settled) {
