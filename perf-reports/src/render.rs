@@ -229,6 +229,15 @@ mod tests {
     }
 
     #[test]
+    fn run_that_ended_in_its_warm_up_shows_no_latency_or_rate() {
+        let mut empty = run_json(RunParams { p99_ms: 0.0, mb_per_s: 0.0, ..RunParams::default() });
+        empty["parts"][0]["latencies"][0]["count"] = json!(0);
+        empty["parts"][0]["results"]["seconds"] = json!(0);
+        let page = super::document(None, &[run_from_json("a", &empty)], Some(20.0)).markdown();
+        assert!(!["p99", "Percentiles", "per second"].iter().any(|text| page.contains(text)), "{page}");
+    }
+
+    #[test]
     fn both_produce_latency_names_share_one_chart() {
         let mut both = run_json(RunParams::default());
         both["parts"][0]["latencies"][0]["name"] = json!("produce");

@@ -156,6 +156,7 @@ pub(crate) struct Latency {
     pub(crate) from: String,
     #[serde(default)]
     pub(crate) to: String,
+    count: Option<u64>,
     /// Pairs of percentile and milliseconds, in ascending order.
     #[serde(default)]
     pub(crate) spectrum: Vec<(f64, Option<f64>)>,
@@ -354,9 +355,12 @@ impl Run {
 }
 
 impl Part {
-    /// Returns a numeric result by name.
+    /// Returns a numeric result by name. A latency without samples and a rate over no time are unknown.
     pub(crate) fn result(&self, name: &str) -> Option<f64> {
-        self.results.get(name).and_then(Value::as_f64)
+        let mut empty = self.latencies.iter().filter(|latency| latency.count == Some(0));
+        let is_unknown = name.ends_with("_ms") && empty.any(|latency| name.starts_with(&latency.name))
+            || name.ends_with("_per_s") && self.result("seconds") == Some(0.0);
+        self.results.get(name).and_then(Value::as_f64).filter(|_| !is_unknown)
     }
 
     /// Returns whether the part had a fixed rate and achieved it.
@@ -365,9 +369,9 @@ impl Part {
         counts.is_some_and(|(records, due)| records >= due * COMPLETED_FRACTION_MIN)
     }
 
-    /// Returns a latency by its canonical name.
+    /// Returns a latency by its canonical name, if it has samples.
     pub(crate) fn latency(&self, name: &str) -> Option<&Latency> {
-        self.latencies.iter().find(|latency| latency.canonical_name() == name)
+        self.latencies.iter().find(|latency| latency.canonical_name() == name && latency.count != Some(0))
     }
 }
 

@@ -20,6 +20,8 @@ pub(super) const RUN_FILE: FileKind = FileKind { name: "run file or profile", ki
 const SETTLING_S: f64 = 1.9;
 /// The shortest time that is measured.
 const MEASURED_S_MIN: f64 = 1.9;
+/// The longest measured time of a short step, whose start alone can make loadgen call it unsettled.
+const STEP_S_MAX: f64 = 8.0;
 /// The factor within which two rates or sizes count as the same.
 const RATE_TOLERANCE: f64 = 1.2;
 /// The unacknowledged bytes that the producers of one thread of loadgen share.
@@ -30,6 +32,8 @@ pub(super) struct RunFile {
     tool: Tool,
     started_at: String,
     failed: bool,
+    #[serde(default)]
+    unsettled: Vec<String>,
     host: Host,
     broker: ClusterRecord,
     #[serde(default)]
@@ -129,8 +133,12 @@ impl RunFile {
         if self.tool.build == "debug" {
             profile.warnings.push("A debug build of loadgen made the run.".to_owned());
         }
-        for span in self.phases(usage) {
-            match self.case(&span, usage, cluster) {
+        let phases = self.phases(usage);
+        for reason in self.unsettled.iter().filter(|reason| !self.is_skipped(reason, &phases)) {
+            profile.warnings.push(format!("The run had not settled, so its costs may be wrong ({reason})."));
+        }
+        for span in &phases {
+            match self.case(span, usage, cluster) {
                 Ok(case) => profile.add(case),
                 Err(reason) => profile.warnings.push(format!("The model leaves out {reason}.")),
             }
@@ -141,6 +149,19 @@ impl RunFile {
             return Err(profile.warnings.pop().unwrap_or(reason.to_owned()));
         }
         Ok(profile)
+    }
+
+    /// Returns whether a reason in `unsettled` names a short step whose rate was steady while it was measured.
+    fn is_skipped(&self, reason: &str, phases: &[Span]) -> bool {
+        let part = self.parts.iter().find(|part| reason.starts_with(&format!("{}: ", part.name)));
+        part.is_some_and(|part| {
+            phases.iter().filter(|span| part.covers(span)).all(|span| {
+                let middle = f64::midpoint(span.start, span.end);
+                let rate = |half: Span| per_second(&part.intervals, &half, |interval| interval.records);
+                span.end - span.start <= STEP_S_MAX
+                    && is_similar(rate(span.start..middle), rate(middle..span.end))
+            })
+        })
     }
 
     fn cluster(&self) -> Result<Cluster, String> {

@@ -87,3 +87,20 @@ fn many_keyed_producers_get_a_bounded_plan() {
     let reasons = plan["extrapolated_because"].to_string();
     assert!(reasons.contains("TLS was not measured") && !reasons.contains("producers:"), "{reasons}");
 }
+
+#[test]
+fn unsettled_run_gets_a_warning_unless_only_the_start_of_a_short_step_differs() {
+    let warns = |seconds: u32, records: fn(u32) -> u32| {
+        let profile = altered(|run| {
+            keep_part(run, "default");
+            let interval =
+                |second| json!({"start_s": second, "seconds": 1, "due": 1000, "records": records(second)});
+            run["parts"][0]["intervals"] = (0..seconds).map(interval).collect();
+            run["parts"][0]["settings"]["seconds"] = Value::Null;
+            run["unsettled"] = json!(["default: the p50 fell"]);
+        });
+        profile.unwrap().warnings.concat().contains("had not settled")
+    };
+    assert!(!warns(7, |second| if second < 2 { 100 } else { 1000 }));
+    assert!(warns(7, |second| 300 * second + 1) && warns(20, |_| 1000));
+}
