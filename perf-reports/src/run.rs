@@ -290,16 +290,13 @@ impl Run {
 
     fn workload_without(&self, without: &[&str]) -> Workload {
         let mut settings = BTreeMap::new();
-        for (index, part) in self.parts.iter().enumerate() {
+        for part in &self.parts {
             for (name, value) in &part.settings {
                 let is_default = matches!(value, Value::Null | Value::Bool(false))
                     || value.as_f64().is_some_and(|number| LATER_DEFAULTS.contains(&(name, number)));
                 if !is_default && !without.contains(&name.as_str()) {
-                    let key = if self.parts.len() == 1 {
-                        name.clone()
-                    } else {
-                        format!("{index} {}/{name}", part.name)
-                    };
+                    let key =
+                        if self.parts.len() == 1 { name.clone() } else { format!("{}/{name}", part.name) };
                     settings.insert(key, normalize_value(name, value));
                 }
             }
@@ -440,7 +437,7 @@ fn normalize_value(name: &str, value: &Value) -> String {
         ("from", Some("earliest")) => "beginning".to_owned(),
         ("from", Some("latest")) => "end".to_owned(),
         (_, Some(text)) => text.to_owned(),
-        (_, None) => value.to_string(),
+        (_, None) => value.to_string().trim_end_matches(".0").to_owned(),
     }
 }
 
@@ -546,6 +543,17 @@ mod tests {
         larger["parts"][0]["settings"]["size"] = json!("fixed:100");
         let larger = run_from_json("c", &larger);
         assert_eq!(one.workload().differences(&larger.workload()), ["size: fixed:1024 and fixed:100"]);
+    }
+
+    #[test]
+    fn difference_names_the_part_and_prints_integers() {
+        let with = |replicas: Value| {
+            let mut run = run_json(RunParams::default());
+            let other = json!({"name": "readers", "settings": {"replicas": replicas}});
+            run["parts"].as_array_mut().unwrap().push(other);
+            run_from_json("a", &run).workload()
+        };
+        assert_eq!(with(json!(-1.0)).differences(&with(json!(30))), ["readers/replicas: -1 and 30"]);
     }
 
     #[test]
