@@ -23,6 +23,7 @@ use crate::client::ClientError;
 use crate::distributions::parse_number;
 use crate::limits::{FILE_BYTES_MAX, PARTS_MAX};
 use crate::part::Part;
+use crate::report::Value;
 use crate::run_file::ScenarioRecord;
 
 /// Keys that configure the part itself rather than its command.
@@ -83,6 +84,7 @@ impl Scenario {
             args,
             overrides,
             commands: commands_and_options(),
+            run: format!("{:x}", reactor::wall_clock_ms()),
         };
         let mut spec = if is_workload { openmessaging::translate(&parser)? } else { parser.parse()? };
         spec.parts.iter_mut().for_each(|part| parser.complete(part));
@@ -105,6 +107,8 @@ struct ScenarioParser<'a> {
     overrides: Vec<&'a (String, String)>,
     /// Each command's options, as the option name and whether it takes a value.
     commands: Vec<(String, Vec<(String, bool)>)>,
+    /// What `{run}` expands to in a group name.
+    run: String,
 }
 
 impl ScenarioParser<'_> {
@@ -318,7 +322,11 @@ impl ScenarioParser<'_> {
             };
             for copy in 1..=spec.count {
                 let name = if spec.count > 1 { format!("{}-{copy}", spec.name) } else { spec.name.clone() };
-                let Invocation { command, settings, argv, .. } = self.invocation(spec, copy)?;
+                let Invocation { command, mut settings, argv, .. } = self.invocation(spec, copy)?;
+                // Runs of one file must have equal settings to be compared.
+                if let Some((_, Value::Text(group))) = settings.0.iter_mut().find(|(key, _)| key == "group") {
+                    *group = group.replace(&self.run, "{run}");
+                }
                 let (after, until) = (copies_of(&spec.after)?, copies_of(&spec.until)?);
                 let part = Part { name, command, settings, argv, after, delay: spec.delay, until };
                 part.check(warmup_s)
@@ -356,7 +364,9 @@ impl ScenarioParser<'_> {
             for value in &setting.values {
                 match (takes_value, value.as_str()) {
                     (true, value) => {
-                        argv.push(format!("--{option}={}", value.replace("{copy}", &copy.to_string())));
+                        let run = if option == "group" { &self.run } else { "{run}" };
+                        let value = value.replace("{copy}", &copy.to_string()).replace("{run}", run);
+                        argv.push(format!("--{option}={value}"));
                     }
                     (false, "true") => argv.push(format!("--{option}")),
                     (false, "false") => {}
@@ -460,7 +470,6 @@ mod tests {
 
     use super::*;
     use crate::args::Command;
-    use crate::report::Value;
 
     fn read(text: impl AsRef<[u8]>, line: &str) -> Result<Scenario, String> {
         let dir = tempfile::tempdir().unwrap();
@@ -592,5 +601,22 @@ check_crcs = false
             "tiny-records",
         ];
         assert_eq!(found, expected);
+    }
+
+    #[test]
+    fn groups_have_the_prefix_of_loadgen_and_the_suffix_of_the_topics() {
+        let text =
+            "[[part]]\ncommand = 'consume'\ngroup = 'billing'\n[[part]]\ncommand = 'queue'\ngroup = 'jobs'";
+        let groups = |line| {
+            let parts = read(text, line).unwrap().parts;
+            let (Command::Consume(consume), Command::Queue(queue)) = (&parts[0].command, &parts[1].command)
+            else {
+                panic!("expected consume and queue")
+            };
+            [consume.group.name.clone().unwrap(), queue.group.clone().unwrap()]
+        };
+        assert_eq!(groups("--topic-suffix=-1"), ["loadgen-billing-1", "loadgen-jobs-1"]);
+        assert_eq!(groups("--set group=loadgen-a"), ["loadgen-a", "loadgen-a"]);
+        assert!(!groups("--set group={run}")[0].contains("run"));
     }
 }

@@ -15,6 +15,7 @@ const LOAD_LINES: [(&str, &[&str]); 5] = [
         &[
             "producers: {producers}",
             "consumers: {consumers}",
+            "group: {group}",
             "groups per topic: {groups}, commits: {commits}",
         ],
     ),

@@ -23,6 +23,7 @@ pub(crate) struct TopicSet(pub(crate) Arc<[PreparedTopic]>);
 #[derive(Debug)]
 pub(crate) struct PreparedTopic {
     pub(crate) topic: Topic,
+    pub(crate) earliest: HashMap<i32, i64>,
     pub(crate) starts: HashMap<i32, i64>,
     pub(crate) ends: HashMap<i32, i64>,
 }
@@ -90,12 +91,18 @@ async fn prepare(
 ) -> Result<PreparedTopic, ClientError> {
     let topic = cluster.ensure_topic(&spec).await?;
     let Some((from, isolation)) = position else {
-        return Ok(PreparedTopic { topic, starts: HashMap::new(), ends: HashMap::new() });
+        return Ok(PreparedTopic {
+            topic,
+            earliest: HashMap::new(),
+            starts: HashMap::new(),
+            ends: HashMap::new(),
+        });
     };
     let ends = cluster.offsets_with_isolation(&topic.name, &topic.partitions, LATEST, isolation).await?;
+    let earliest = cluster.offsets(&topic.name, &topic.partitions, EARLIEST).await?;
     let starts = match from {
-        StartPosition::Beginning => cluster.offsets(&topic.name, &topic.partitions, EARLIEST).await?,
+        StartPosition::Beginning => earliest.clone(),
         StartPosition::End => ends.clone(),
     };
-    Ok(PreparedTopic { topic, starts, ends })
+    Ok(PreparedTopic { topic, earliest, starts, ends })
 }

@@ -9,10 +9,9 @@ use super::parse;
 /// Consumer group options.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct GroupArgs {
-    /// Join this consumer group and commit offsets. The group resumes from its committed offsets, unless they
-    /// lie before --from. With several topics or groups, their numbers are appended to the name.
-    #[arg(id = "group_name", long = "group", value_name = "NAME")]
-    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    /// Join the consumer group loadgen-NAME and commit offsets. --from applies only to partitions without a
+    /// committed offset. With several topics or groups, their numbers are appended to the name.
+    #[arg(id = "group_name", long = "group", value_name = "NAME", value_parser = parse::group)]
     pub(crate) name: Option<String>,
     /// Groups per topic, each of which consumes every record.
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = parse::count)]

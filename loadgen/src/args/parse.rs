@@ -76,3 +76,11 @@ pub(super) fn count(text: &str) -> Result<usize, String> {
 pub(super) fn topics_per_request(text: &str) -> Result<usize, String> {
     bounded_count(text, TOPICS_PER_REQUEST_MAX)
 }
+
+/// Parses a group name and gives it loadgen's prefix, so that no run consumes the backlog of an application.
+pub(super) fn group(text: &str) -> Result<String, String> {
+    match text.strip_prefix("loadgen-").unwrap_or(text) {
+        "" => Err("expected a name".to_owned()),
+        name => Ok(format!("loadgen-{name}")),
+    }
+}

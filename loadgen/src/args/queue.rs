@@ -16,8 +16,8 @@ pub(crate) struct QueueArgs {
     /// Produce all records first, and measure only how the consumers drain them.
     #[arg(long)]
     pub(crate) backlog: bool,
-    /// Share group ID. By default, each run uses a new group whose ID starts with `loadgen-`.
-    #[arg(long)]
+    /// Use the share group loadgen-NAME. By default, each run uses a new group with that prefix.
+    #[arg(long, value_name = "NAME", value_parser = parse::group)]
     pub(crate) group: Option<String>,
     /// Group configuration. It takes precedence over the settings that other options imply.
     #[arg(long = "group-config", value_name = "NAME=VALUE", value_parser = parse::name_and_value)]

@@ -22,6 +22,7 @@ use crate::group_member::{Group, Member, MemberSettings, Membership, requires_re
 use crate::limits::RETRY_BACKOFF;
 use crate::tally::{Tally, unless};
 use crate::threads::ThreadAssignment;
+use crate::topic_set::PreparedTopic;
 
 /// How often a member sends a heartbeat, from which it learns of a rebalance.
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
@@ -114,16 +115,18 @@ impl Session {
         self.member.leave(&connection).await
     }
 
-    /// Joins the group and starts reading, from the committed offsets unless they lie before `--from`.
+    /// Joins the group and starts reading, from the committed offsets that the log still has, or else `--from`.
     async fn join(&mut self, connection: &mut Connection) -> Result<(), ClientError> {
         let joined = match self.early.take() {
             Some(early) => early,
             None => self.member.join(connection).await?,
         };
         self.committed = self.fetch_offsets(connection, &joined.partitions).await?;
-        let starts = &self.consumer.prepared().starts;
-        let position =
-            |partition: &i32| Some((*partition, *starts.get(partition).max(self.committed.get(partition))?));
+        let PreparedTopic { earliest, starts, .. } = self.consumer.prepared();
+        let position = |partition: &i32| {
+            let committed = self.committed.get(partition).filter(|at| Some(*at) >= earliest.get(partition));
+            Some((*partition, *committed.or(starts.get(partition))?))
+        };
         self.consumer.assign(joined.partitions.iter().filter_map(position).collect()).await?;
         self.consumer.shared.stats.borrow_mut().joins += 1;
         self.joined = Some(joined);

@@ -184,7 +184,7 @@ impl Workload<'_> {
         let mut consumers = self.part("consumers", "consume", &common);
         consumers.shielded.push("rate");
         consumers.settings.extend([
-            self.setting("group", "name", &topic),
+            self.setting("group", "name", format!("{topic}-{{run}}")),
             self.setting("groups", "subscriptionsPerTopic", groups),
             self.setting("from", "name", "end"),
             self.setting(
