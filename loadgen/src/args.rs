@@ -285,7 +285,7 @@ pub(crate) struct ScenarioArgs {
     /// Multiply every rate by this factor.
     #[arg(long, value_name = "FACTOR", value_parser = |text: &str| crate::distributions::parse_number(text, 1e-12, 1e12))]
     pub(crate) scale: Option<f64>,
-    /// Append this text to the name of each part's topic.
+    /// Append this text to the name of each part's topic and group.
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     pub(crate) topic_suffix: Option<String>,
     /// Validate the file without running it.

@@ -256,6 +256,12 @@ impl Member {
         is_leader: bool,
     ) -> Result<SyncGroupResponse, ClientError> {
         let members: &[JoinGroupResponseMember] = if is_leader { &joined.members } else { &[] };
+        if !members.iter().all(|member| subscribes_only_to(&self.settings.topic, member.metadata.clone())) {
+            // Leaving lets the others choose a new leader at once.
+            self.leave(connection).await?;
+            let message = format!("group {} also consumes other topics; use another group", self.group.name);
+            return Err(ClientError::Usage(message));
+        }
         let assignment = |(index, member): (usize, &JoinGroupResponseMember)| SyncGroupRequestAssignment {
             member_id: member.member_id.clone(),
             assignment: assignment(&self.settings.topic, self.settings.partitions, index, members.len()),
@@ -368,6 +374,11 @@ fn subscription(topic: &str) -> Bytes {
     consumer_protocol::encode(&subscription, 0)
 }
 
+fn subscribes_only_to(topic: &str, metadata: Bytes) -> bool {
+    consumer_protocol::decode::<Subscription>(metadata, RESPONSE_BYTES_MAX)
+        .is_ok_and(|subscription| subscription.topics == [Str::from(topic)])
+}
+
 /// Encodes the round-robin assignment of one of `members` members (`ConsumerProtocolAssignment`, version 0).
 fn assignment(topic: &str, partitions: usize, member_index: usize, members: usize) -> Bytes {
     let partitions = (member_index as i32..partitions as i32).step_by(members.max(1)).collect();
@@ -387,5 +398,10 @@ mod tests {
             i32::from_be_bytes(bytes[10..14].try_into().unwrap())
         };
         assert_eq!((0..3).map(count).collect::<Vec<_>>(), [3, 2, 2]);
+    }
+
+    #[test]
+    fn subscription_to_another_topic_is_noticed() {
+        assert!(subscribes_only_to("a", subscription("a")) && !subscribes_only_to("a", subscription("b")));
     }
 }

@@ -67,6 +67,9 @@ pub(super) struct StepRun {
 #[derive(Deserialize)]
 struct StepPart {
     name: String,
+    command: String,
+    start_s: f64,
+    seconds: f64,
     settings: BTreeMap<String, Value>,
     results: BTreeMap<String, Value>,
     intervals: Vec<Interval>,
@@ -95,7 +98,7 @@ impl StepRun {
             verdict,
             description,
             met_target: slowest.is_some_and(|slowest| slowest.p99_ms <= target_ms)
-                && self.parts.iter().all(|part| part.overload().is_none()),
+                && self.overload().is_none(),
             is_known_settled: self.settled.is_some(),
         }
     }
@@ -107,7 +110,7 @@ impl StepRun {
         if !self.faults.is_empty() {
             return (Verdict::Failed, format!("the step failed: {}", self.faults.join("; ")));
         }
-        if let Some(reason) = self.parts.iter().find_map(StepPart::overload) {
+        if let Some(reason) = self.overload() {
             return (Verdict::Missed, reason);
         }
         let Some(Slowest { part, latency, p99_ms }) = slowest else {
@@ -133,6 +136,32 @@ impl StepRun {
         }
         let verdict = if p99_ms <= target_ms { Verdict::Kept } else { Verdict::Missed };
         (verdict, format!("the p99 was {} ms", number(p99_ms)))
+    }
+
+    fn overload(&self) -> Option<String> {
+        self.parts.iter().find_map(|part| part.overload().or_else(|| self.shortfall(part)))
+    }
+
+    /// Describes how `part` consumed less than was produced while it ran, which its own lag need not show.
+    fn shortfall(&self, part: &StepPart) -> Option<String> {
+        if part.command != "consume" || part.is_meant_to_lag() {
+            return None;
+        }
+        let produced = |other: &StepPart| {
+            let end_s = (part.start_s + part.seconds).min(other.start_s + other.seconds);
+            let shared_s = end_s - part.start_s.max(other.start_s) - LAG_GROWTH_S;
+            let feeds = other.command != "consume" && other.results.get("topic") == part.results.get("topic");
+            (feeds && shared_s > 0.0).then_some(other.result("records")? * shared_s / other.seconds)
+        };
+        // Parts with one group divide its records.
+        let is_peer = |other: &&StepPart| {
+            let same = |key| other.results.get(key) == part.results.get(key);
+            other.name == part.name || (part.results.contains_key("group") && same("group") && same("topic"))
+        };
+        let records: f64 = self.parts.iter().filter(is_peer).filter_map(|peer| peer.result("records")).sum();
+        let due = self.parts.iter().filter_map(produced).sum::<f64>() * part.result("groups").unwrap_or(1.0);
+        (records < due * COMPLETED_FRACTION_MIN)
+            .then(|| format!("{} consumed only {records} of at least {due:.0} records", part.name))
     }
 
     /// Returns the highest p99 that any part has for one of `latencies`.
@@ -176,12 +205,14 @@ impl StepPart {
             ));
         }
         let (first, last) = self.trend(|interval| Some(interval.lag))?;
-        let is_throttled = ["rate", "backlog_records"]
-            .map(|key| self.settings.get(key).and_then(Value::as_f64).unwrap_or(0.0) > 0.0);
-        // A consumer with a rate or a backlog is meant to lag.
-        let is_meant_to_lag = self.result("records_due").is_none() && is_throttled.contains(&true);
-        (!is_meant_to_lag && last - first > LAG_GROWTH_S * self.result("records_per_s")?)
+        (!self.is_meant_to_lag() && last - first > LAG_GROWTH_S * self.result("records_per_s")?)
             .then(|| format!("the lag of {name} grew to {} records", number(last)))
+    }
+
+    /// Returns whether the part is a consumer with a rate or a backlog.
+    fn is_meant_to_lag(&self) -> bool {
+        let is_set = |key| self.settings.get(key).and_then(Value::as_f64).unwrap_or(0.0) > 0.0;
+        self.command == "consume" && (is_set("rate") || is_set("backlog_records"))
     }
 
     /// Returns the medians of a value in the first and the last third of the intervals.
@@ -203,9 +234,11 @@ mod tests {
         let interval =
             |second| json!({"lag": at(second).1, "latencies": {"end_to_end": {"p99_ms": at(second).0}}});
         let mut run = json!({"interrupted": false, "faults": [], "settled": true, "unsettled": [], "parts": [
-            {"name": "in", "settings": {"rate": 1000}, "intervals": [],
+            {"name": "in", "command": "produce", "start_s": 0, "seconds": 9,
+                "settings": {"rate": 1000}, "intervals": [],
                 "results": {"records": 9000, "records_due": 9000, "seconds": 9, "latency_p99_ms": 1.0}},
-            {"name": "out", "settings": {}, "intervals": (0..9).map(f64::from).map(interval).collect::<Value>(),
+            {"name": "out", "command": "consume", "start_s": 0, "seconds": 9,
+                "settings": {}, "intervals": (0..9).map(f64::from).map(interval).collect::<Value>(),
                 "results": {"records": 9000, "records_per_s": 1000, "end_to_end_p99_ms": at(0.0).0.max(at(8.0).0)}},
         ]});
         change(&mut run);
@@ -243,5 +276,16 @@ mod tests {
         assert_eq!(verdict(overloaded, |run| run["warnings"] = json!(["busy"])), Verdict::Client);
         assert_eq!(verdict(overloaded, |run| run["faults"] = json!(["a worker died"])), Verdict::Failed);
         assert_eq!(verdict(|_| (1.0, 5.0), |run| run["interrupted"] = json!(true)), Verdict::Failed);
+    }
+
+    #[test]
+    fn consumers_that_miss_records_have_not_kept_up() {
+        let half = |run: &mut Value| run["parts"][1]["results"]["records"] = json!(4500);
+        assert_eq!(verdict(|_| (1.0, 0.0), half), Verdict::Missed);
+        let started_late = |run: &mut Value| {
+            half(run);
+            run["parts"][1]["start_s"] = json!(4.5);
+        };
+        assert_eq!(verdict(|_| (1.0, 0.0), started_late), Verdict::Kept);
     }
 }

@@ -14,7 +14,7 @@ pub(super) fn apply(args: &ScenarioArgs, has_topic: bool, settings: &mut Vec<Set
     for Setting { key, values, .. } in settings {
         for value in values {
             match (key.as_str(), args.scale) {
-                ("topic", _) => value.push_str(args.topic_suffix.as_deref().unwrap_or_default()),
+                ("topic" | "group", _) => value.push_str(args.topic_suffix.as_deref().unwrap_or_default()),
                 ("rate", Some(scale)) => *value = scale_numbers(value, scale),
                 ("arrivals", Some(scale)) => *value = scale_arrivals(value, scale)?,
                 _ => {}
