@@ -73,12 +73,35 @@ pub(crate) fn cores(pid: u32) -> Option<usize> {
     (!cpus.is_empty()).then_some(cpus.len())
 }
 
-/// Returns the command line of process `pid`, or `None` if unavailable.
+/// Returns the command line of process `pid` without its secrets, or `None` if unavailable.
 pub(crate) fn command_line(pid: u32) -> Option<Vec<String>> {
     let args = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let args = args.split(|byte| *byte == 0).filter(|arg| !arg.is_empty());
     let args: Vec<String> = args.map(|arg| String::from_utf8_lossy(arg).into_owned()).collect();
-    (!args.is_empty()).then_some(args)
+    (!args.is_empty()).then(|| without_secrets(&args))
+}
+
+/// Hides each value whose name suggests a secret, or that is more than a plain word, number, path or address.
+fn without_secrets(args: &[String]) -> Vec<String> {
+    const WORDS: [&str; 8] = ["pass", "pwd", "secret", "token", "key", "jaas", "credential", "auth"];
+    let is_secret = |name: &str| WORDS.iter().any(|word| name.to_lowercase().contains(word));
+    let is_plain = |value: &str| {
+        !value.contains("://")
+            && value.chars().all(|each| each.is_alphanumeric() || "._-+:,/*[]".contains(each))
+    };
+    let hide = |(index, arg): (usize, &String)| {
+        let option = args[..index].last().filter(|before| before.starts_with('-') && !before.contains('='));
+        match arg.split_once('=') {
+            _ if option.is_some_and(|option| is_secret(option)) => "[hidden]".to_owned(),
+            Some((name, value)) if is_plain(name) && (is_secret(name) || !is_plain(value)) => {
+                format!("{name}=[hidden]")
+            }
+            Some((name, _)) if is_plain(name) => arg.clone(),
+            _ if index == 0 && !arg.contains('=') || is_plain(arg) => arg.clone(),
+            _ => "[hidden]".to_owned(),
+        }
+    };
+    args.iter().enumerate().map(hide).collect()
 }
 
 /// Parses the CPU time from `/proc/PID/stat`. The process name may contain any character, so fields are
@@ -119,5 +142,13 @@ mod tests {
         assert!(usage.resident_bytes > 0 && usage.resident_bytes_max >= usage.resident_bytes);
         assert!(command_line(std::process::id()).is_some_and(|args| args[0].contains("loadgen")));
         assert!(Usage::of_process("0").is_err());
+    }
+
+    #[test]
+    fn secrets_of_a_command_line_are_hidden() {
+        let line = "b --set ssl.key.password=X --set=a.secret=X -DstorePassword=X --token X https://u:X@h?a=b \
+                    hook=https://h/X --cores 1 --set durability=async";
+        let shown = without_secrets(&line.split(' ').map(str::to_owned).collect::<Vec<_>>()).join(" ");
+        assert!(!shown.contains('X') && shown.ends_with("--cores 1 --set durability=async"), "{shown}");
     }
 }
