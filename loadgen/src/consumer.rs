@@ -25,7 +25,7 @@ use crate::client::{ClientError, Cluster, ConnectConfig};
 use crate::limits::{INTERRUPTED_GRACE, STOP_POLL_INTERVAL};
 use crate::payload::WallClock;
 use crate::tally::Tally;
-use crate::team::Team;
+use crate::team::{COUNTER_POLL_INTERVAL, Team};
 use crate::threads::ThreadAssignment;
 use crate::topic_set::TopicSet;
 
@@ -47,6 +47,7 @@ pub(crate) struct Plan {
     pub(crate) topics: TopicSet,
     pub(crate) memberships: Arc<Memberships>,
     pub(crate) team: Team,
+    pub(crate) producers: Vec<Team>,
     pub(crate) clock: WallClock,
 }
 
@@ -107,10 +108,11 @@ pub(crate) async fn run_thread(
         error: RefCell::default(),
         changed: Notify::new(),
     });
-    let mut members = Vec::new();
+    let (mut consumers, mut members) = (Vec::new(), Vec::new());
     for client in clients {
         let topic_number = client.thread / (all_consumers / shared.plan.topics.0.len());
         let consumer = Consumer::new(shared.clone(), topic_number);
+        consumers.push(consumer.clone());
         if let Some(early) = shared.plan.memberships.get(&client.thread) {
             let member = group::member(&shared.plan.args, &client, &shared.cluster, &shared.tally);
             let member = group::run(consumer, member, early.clone());
@@ -122,7 +124,11 @@ pub(crate) async fn run_thread(
             consumer.assign(positions.collect()).await?;
         }
     }
-    shared.supervise().await;
+    let (started, produced_from) = shared.wait_for_producers().await;
+    shared.supervise(produced_from).await;
+    for consumer in consumers {
+        consumer.finish().await;
+    }
     let timeout =
         if shared.tally.is_stopping() { INTERRUPTED_GRACE } else { shared.plan.args.target.timeout() };
     let give_up_at = reactor::now() + timeout;
@@ -134,20 +140,37 @@ pub(crate) async fn run_thread(
             shared.tally.count_error();
         }
     }
-    let started = Some(shared.tally.counted_since(shared.started));
+    let started = Some(shared.tally.counted_since(started));
     shared.error.take().map_or_else(|| Ok(ConsumeStats { started, ..*shared.stats.borrow() }), Err)
 }
 
 impl Shared {
+    /// Waits until the run's producers have started. Returns since when there were records to read, and the time
+    /// from which `--seconds` counts.
+    async fn wait_for_producers(&self) -> (Instant, Instant) {
+        let (mut idle_until, mut now) = (self.started, self.started);
+        while !self.plan.producers.iter().all(Team::have_producers_started)
+            && !self.has_ended.get()
+            && !self.tally.is_stopping()
+        {
+            if self.consumed.get() == 0 {
+                idle_until = now;
+            }
+            self.sleep(COUNTER_POLL_INTERVAL).await;
+            now = reactor::now();
+        }
+        (idle_until, now)
+    }
+
     /// Waits until the consumers should end, and ends them.
-    async fn supervise(&self) {
+    async fn supervise(&self, started: Instant) {
         let args = &self.plan.args;
         let duration = args.seconds.map(Duration::from_secs_f64);
         let mut backlog = Backlog::new(self);
         while !self.has_ended.get() && !self.tally.is_stopping() && !self.has_enough() {
             let deadline = match &mut backlog {
                 Some(backlog) => backlog.advance().map(|drained| drained + duration.unwrap_or_default()),
-                None => duration.map(|duration| self.tally.counted_since(self.started) + duration),
+                None => duration.map(|duration| self.tally.counted_since(started) + duration),
             };
             let left = deadline.map_or(STOP_POLL_INTERVAL, |deadline| deadline.since(reactor::now()));
             if left.is_zero() {

@@ -102,6 +102,7 @@ impl<'a> Load<'a> {
             },
             seed: mix(timing.seed ^ mix(part as u64)),
             team: self.team.of_part(part),
+            producers: self.producers_of(&self.parts[part]),
             clock: timing.clock,
             topics: self.topics[part].clone(),
             members: self.members[part].clone(),
@@ -117,6 +118,13 @@ impl<'a> Load<'a> {
             threads.into_iter().map(|thread| thread.join().unwrap_or_else(|_| failed())).collect()
         });
         results.into_iter().collect()
+    }
+
+    fn producers_of(&self, part: &Part) -> Vec<Team> {
+        let is_producer =
+            |other: &Part| other.feeds(part) && other.after == part.after && other.delay == part.delay;
+        let producers = self.parts.iter().enumerate().filter(|(_, other)| is_producer(other));
+        producers.map(|(index, _)| self.team.of_part(index)).collect()
     }
 
     fn run_part(&self, context: &Context, stops: &[StopFlag]) -> Result<Option<Report>, ClientError> {

@@ -38,6 +38,16 @@ impl Part {
         self.after.is_empty() && self.delay.is_zero()
     }
 
+    /// Returns whether this part produces to the topic that `other` consumes.
+    pub(crate) fn feeds(&self, other: &Self) -> bool {
+        let target = match &self.command {
+            Command::Produce(args) => &args.target,
+            Command::Latency(args) => &args.target,
+            _ => return false,
+        };
+        matches!(&other.command, Command::Consume(args) if args.target.topic == target.topic)
+    }
+
     /// Checks the part's options, also against the warm-up of the run.
     pub(crate) fn check(&self, warmup_s: f64) -> Result<(), ClientError> {
         self.command.check()?;
@@ -51,6 +61,8 @@ pub(crate) struct Context {
     pub(crate) link: RecorderLink,
     pub(crate) seed: u64,
     pub(crate) team: Team,
+    /// The teams of the parts that feed this one and start with it.
+    pub(crate) producers: Vec<Team>,
     pub(crate) clock: WallClock,
     /// The part's topics, if they were prepared before the run.
     pub(crate) topics: Option<TopicSet>,
@@ -84,7 +96,12 @@ struct Sample {
 
 impl Sample {
     fn take(context: &Context) -> Result<Self, ClientError> {
-        let broker = context.usage_source.as_ref().map(UsageSource::usage).transpose()?.flatten();
+        let broker = context.usage_source.as_ref().and_then(|source| {
+            source
+                .usage()
+                .inspect_err(|error| eprintln!("loadgen: the brokers' usage is unknown: {error}"))
+                .ok()?
+        });
         let client = context.is_only_part.then(|| Usage::of_process("self")).transpose()?;
         Ok(Self { broker, client })
     }

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use reactor::{Builder, Instant};
 
-use crate::args::OutputArgs;
+use crate::args::{Command, OutputArgs};
 use crate::client::{ClientError, Cluster, ClusterInfo, ConnectConfig};
 use crate::hdr_log::HdrLog;
 use crate::host::Host;
@@ -42,7 +42,7 @@ pub(crate) struct Run {
 /// The result of a run.
 #[derive(Default)]
 pub(crate) struct Outcome {
-    /// The name and report of each part.
+    /// The name and report of each part, and after several parts the brokers' usage.
     pub(crate) reports: Vec<(String, Report)>,
     pub(crate) interrupted: bool,
     pub(crate) faults: Vec<String>,
@@ -78,6 +78,8 @@ impl Run {
         let output = &self.output;
         let cluster = self.cluster_info()?;
         let usage_source = UsageSource::new(&output.pid, &output.metrics)?;
+        // A broker that cannot be measured is an error only before the load.
+        usage_source.as_ref().map(UsageSource::usage).transpose()?;
         let (mut generator, margin) = if output.workers.hosts.is_empty() {
             (Generator::Local(Load::prepare(&self.parts, Team::new(0, 1), &self.stop)?), Duration::ZERO)
         } else {
@@ -132,6 +134,15 @@ impl Run {
         let mut faults: Vec<String> = reports.iter().flat_map(|report| report.faults().to_owned()).collect();
         faults.extend(workers.iter().filter_map(WorkerRecord::fault));
         let settling = Settling::judge(&self.parts, &recording.parts);
+        if !interrupted {
+            self.parts.iter().zip(&reports).for_each(|(part, report)| warn_if_starved(part, report));
+        }
+        let usage = recording.broker.as_ref().filter(|_| self.parts.len() > 1).map(|usage| {
+            let mut report = Report::new();
+            let before = Usage { written_bytes: Some(0), ..Usage::default() };
+            report.put_usage("broker", before, usage.total(), report.work());
+            ("all parts".to_owned(), report)
+        });
         if let Some(path) = output.json.as_deref() {
             let settling = settling.clone();
             let metadata = RunMetadata {
@@ -150,7 +161,7 @@ impl Run {
         }
         let names = self.parts.iter().map(|part| part.name.clone());
         Ok(Outcome {
-            reports: names.zip(reports).collect(),
+            reports: names.zip(reports).chain(usage).collect(),
             interrupted,
             faults,
             warnings,
@@ -235,6 +246,18 @@ impl Run {
             hdr: output.hdr.as_ref().map(|path| path.display().to_string()),
         };
         if output.prints_json() { print_json(&file) } else { write_json(path, &file) }
+    }
+}
+
+/// Warns if a consumer received records for much less than its `--seconds`.
+fn warn_if_starved(part: &Part, report: &Report) {
+    if let Command::Consume(args) = &part.command
+        && let Some((asked, seconds)) = args.seconds.zip(report.number("seconds"))
+        && part.until.is_empty()
+        && args.records.is_none()
+        && seconds < 0.8 * asked
+    {
+        eprintln!("loadgen: {} received records for only {seconds:.1} of its {asked} s", part.name);
     }
 }
 

@@ -33,7 +33,11 @@ impl Settling {
             return settling;
         }
         for (part, record) in parts.iter().zip(records) {
-            if let Some(changes) = part.command.is_steady().and_then(|_| changes(&record.intervals)) {
+            let producers = parts.iter().zip(records).filter(|(other, _)| other.feeds(part));
+            let fed_until_s = producers.map(|(_, other)| other.start_s + other.seconds).reduce(f64::max);
+            if let Some(changes) =
+                part.command.is_steady().and_then(|_| changes(&record.intervals, fed_until_s))
+            {
                 settling.unsettled.extend(changes.iter().map(|change| format!("{}: {change}", part.name)));
                 settling.settled = Some(settling.unsettled.is_empty());
             }
@@ -42,11 +46,14 @@ impl Settling {
     }
 }
 
-/// Describes what changed during a part, or returns `None` if it is too short.
-fn changes(intervals: &[IntervalRecord]) -> Option<Vec<String>> {
+/// Describes what changed during a part, or returns `None` if it is too short or idle. Silence counts as a change,
+/// except after `fed_until_s`, when the producers of a consumer ended.
+fn changes(intervals: &[IntervalRecord], fed_until_s: Option<f64>) -> Option<Vec<String>> {
     let length = intervals.iter().map(|interval| interval.seconds).fold(0.0, f64::max);
-    // A consumer may outlast its producer.
-    let last_busy = intervals.iter().rposition(|interval| interval.records > 0 || interval.lag > 0)?;
+    let is_fed = |interval: &IntervalRecord| fed_until_s.is_none_or(|until_s| interval.start_s < until_s);
+    let last_busy = intervals
+        .iter()
+        .rposition(|interval| interval.records > 0 || interval.lag > 0 || is_fed(interval))?;
     let full: Vec<_> =
         intervals[..=last_busy].iter().filter(|interval| interval.seconds > 0.9 * length).collect();
     if full.len() < INTERVALS_MIN {
@@ -80,7 +87,7 @@ fn changes(intervals: &[IntervalRecord]) -> Option<Vec<String>> {
     if last - first > (LAG_GROWTH_MAX_S * rate).max(noise) {
         changes.push(format!("the lag grew from {first:.0} to {last:.0} records"));
     }
-    Some(changes)
+    (rate > 0.0 || !changes.is_empty()).then_some(changes)
 }
 
 fn p50_ms(interval: &IntervalRecord, latency: &str) -> Option<f64> {
@@ -105,9 +112,16 @@ mod tests {
         let interval = |number| {
             let (records, p50_ms, lag) = at(number);
             let latencies = [("latency", Rows(vec![("p50_ms".to_owned(), Value::Number(p50_ms))]))].into();
-            IntervalRecord { seconds: 1.0, records, lag, latencies, ..IntervalRecord::default() }
+            IntervalRecord {
+                start_s: number as f64,
+                seconds: 1.0,
+                records,
+                lag,
+                latencies,
+                ..IntervalRecord::default()
+            }
         };
-        changes(&(0..count).map(interval).collect::<Vec<_>>()).map(|changes| changes.join("; "))
+        changes(&(0..count).map(interval).collect::<Vec<_>>(), Some(20.0)).map(|changes| changes.join("; "))
     }
 
     #[test]
@@ -128,8 +142,15 @@ mod tests {
     }
 
     #[test]
-    fn short_part_is_not_judged() {
+    fn short_or_idle_part_is_not_judged() {
         assert_eq!(judge(5, |_| (5000, 2.0, 0)), None);
-        assert_eq!(judge(20, |at| (if at < 5 { 5000 } else { 0 }, 2.0, 0)), None);
+        assert_eq!(judge(20, |at| (if at == 9 { 5000 } else { 0 }, 2.0, 0)), None);
+    }
+
+    #[test]
+    fn silence_is_settled_only_after_the_producers_end() {
+        assert_eq!(judge(40, |at| (if at < 20 { 5000 } else { 0 }, 2.0, 0)).unwrap(), "");
+        let stalled = judge(20, |at| (if at < 11 { 5000 } else { 0 }, 2.0, 0)).unwrap();
+        assert_eq!(stalled, "the rate went from 5000 to 0 records/s");
     }
 }

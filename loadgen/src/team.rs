@@ -21,6 +21,7 @@ pub(crate) const START_MARGIN: Duration = Duration::from_millis(200);
 
 const WORKERS_READY: &str = "workers ready";
 const PRODUCERS_READY: &str = "producers ready";
+const PRODUCERS_STARTED: &str = "producers started";
 
 /// One worker's counters.
 pub(crate) type Counters = BTreeMap<String, u64>;
@@ -81,6 +82,7 @@ impl Team {
     /// Returns the moment at which they all start.
     pub(crate) async fn start_producers(&self, ready: usize, all: usize, tally: &Tally) -> Instant {
         if self.size == 1 {
+            self.add(PRODUCERS_STARTED, 1);
             return reactor::now();
         }
         self.arrive(PRODUCERS_READY, ready, tally.load_started());
@@ -89,7 +91,12 @@ impl Team {
         }
         let start = self.departure(PRODUCERS_READY, tally.load_started());
         tally.sleep_until(start).await;
+        self.add(PRODUCERS_STARTED, 1);
         start.min(reactor::now())
+    }
+
+    pub(crate) fn have_producers_started(&self) -> bool {
+        self.total(PRODUCERS_STARTED) > 0
     }
 
     /// Runs `step` on the first worker, and then on the others. A step that creates missing topics thus creates

@@ -12,6 +12,8 @@ pub(crate) struct UsageSeries {
     source: &'static str,
     first: Option<(Instant, Usage)>,
     last: Option<(Instant, Usage)>,
+    /// Whether the latest sample failed, so that the totals would lack the end of the run.
+    is_gone: bool,
     resident_bytes_max: u64,
     intervals: Vec<UsageInterval>,
 }
@@ -72,7 +74,7 @@ impl UsageSeries {
     }
 
     fn new(source: &'static str) -> Self {
-        Self { source, first: None, last: None, resident_bytes_max: 0, intervals: Vec::new() }
+        Self { source, first: None, last: None, is_gone: false, resident_bytes_max: 0, intervals: Vec::new() }
     }
 
     /// Takes a sample of loadgen itself.
@@ -83,6 +85,7 @@ impl UsageSeries {
     /// Adds an interval since the previous sample. `usage` is `None` if the process is unavailable, for example
     /// during a restart.
     fn add(&mut self, usage: Option<Usage>, started: Instant, now: Instant) {
+        self.is_gone = usage.is_none();
         let Some(usage) = usage else { return };
         self.resident_bytes_max = self.resident_bytes_max.max(usage.resident_bytes_max);
         if let Some((before, last)) = self.last
@@ -100,9 +103,9 @@ impl UsageSeries {
         self.last = Some((now, usage));
     }
 
-    /// Returns the totals and intervals, or `None` if no sample succeeded.
+    /// Returns the totals and intervals, or `None` if the last sample failed.
     pub(crate) fn finish(self) -> Option<UsageRecord> {
-        let ((_, first), (_, last)) = self.first.zip(self.last)?;
+        let ((_, first), (_, last)) = self.first.zip(self.last).filter(|_| !self.is_gone)?;
         Some(UsageRecord {
             source: self.source,
             cpu_s: last.cpu_seconds - first.cpu_seconds,
@@ -172,5 +175,13 @@ mod tests {
         let brokers = UsageSource::new(&[std::process::id(), 0], &[]).unwrap().unwrap();
         let (sum, each) = BrokerSeries::new(brokers, reactor::now()).finish();
         assert!(sum.is_none() && each[0].is_some() && each[1].is_none());
+    }
+
+    #[test]
+    fn usage_is_unknown_if_the_process_is_gone_at_the_end() {
+        let now = reactor::now();
+        let mut series = UsageSeries::client(now);
+        series.add(None, now, now);
+        assert!(series.finish().is_none());
     }
 }

@@ -17,13 +17,13 @@ pub(super) fn run(args: &ConsumeArgs, topics: &TopicSet, context: &Context) -> R
     let start_members = || EarlyMembers::start(args, topics, &context.team, &context.link.stop);
     let memberships =
         context.members.clone().or_else(start_members).map(|members| members.hand_over()).transpose()?;
-    let is_group = memberships.is_some();
     let plan = Plan {
         memberships: Arc::new(memberships.unwrap_or_default()),
         args: args.clone(),
         connect_config: args.target.cluster.connect_config()?,
         topics: topics.clone(),
         team: context.team.clone(),
+        producers: context.producers.clone(),
         clock: context.clock,
     };
     let sharing = args.sharing();
@@ -58,7 +58,8 @@ pub(super) fn run(args: &ConsumeArgs, topics: &TopicSet, context: &Context) -> R
     report.put("seconds", seconds);
     report.put("records_per_s", per_second(work.records, seconds));
     report.put("batch_mb_per_s", mb_per_second(work.bytes, seconds));
-    if is_group {
+    if let Some(name) = &args.group.name {
+        report.put("group", name.as_str());
         report.put("groups", args.group.groups);
         report.put("commits", sum(|thread| thread.commits));
         report.put("joins", sum(|thread| thread.joins));

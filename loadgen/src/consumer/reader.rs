@@ -92,6 +92,15 @@ impl Consumer {
         }
     }
 
+    /// Waits for the last fetches, which show whether the brokers still answer.
+    pub(super) async fn finish(&self) {
+        for reader in self.readers.take() {
+            if self.shared.error.borrow().is_none() && !self.shared.has_enough() {
+                reader.await;
+            }
+        }
+    }
+
     fn set_unfinished(&self, readers: usize) {
         self.unfinished.set(Some(readers));
         if readers == 0 {
@@ -117,17 +126,19 @@ impl Consumer {
             let (lag, failures) = (fetcher.lag(), fetcher.failures());
             if let Some(wait) = self.time_to_wait() {
                 shared.sleep(wait.min(LAG_REFRESH_INTERVAL)).await;
-                fetcher.refresh_lag().await?;
-            } else {
-                let fetched = fetcher.next().await;
+                shared.tally.unless_stopped(fetcher.refresh_lag()).await.transpose()?;
+            } else if let Some(fetched) = shared.tally.unless_stopped(fetcher.next()).await.transpose()? {
                 if shared.has_ended.get() {
-                    return Ok(());
+                    // These records came too late to be counted and committed.
+                    let batches = fetched.iter().flat_map(|partition| &partition.batches);
+                    self.add_lag(batches.map(|batch| i64::from(batch.header.record_count)).sum());
+                } else {
+                    self.count(&fetched)?;
                 }
-                self.count(&fetched?)?;
             }
             (failures..fetcher.failures()).for_each(|_| shared.tally.count_error());
             self.add_lag(fetcher.lag() - lag);
-            if shared.has_ended.get() {
+            if shared.has_ended.get() || shared.tally.is_stopping() {
                 return Ok(());
             }
         }

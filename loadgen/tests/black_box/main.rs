@@ -305,3 +305,9 @@ fn only_read_uncommitted_returns_aborted_records() {
     let committed = Run::against(&broker, "consume --isolation read_committed");
     assert_eq!(committed.result("records"), (3000 - aborted).to_string(), "{}", committed.text);
 }
+
+#[test]
+fn consumer_fails_if_its_last_fetch_does() {
+    let run = run(Fault::DropFetches, "consume --partitions 1 --seconds 0.1 --retry-ms 400");
+    assert_eq!(run.status, Some(2), "{}", run.text);
+}

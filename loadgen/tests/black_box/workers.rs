@@ -166,3 +166,16 @@ fn unusable_worker_is_rejected_before_any_load() {
     }
     assert_eq!(fixture.broker.response_count(ApiKey::Produce), 0);
 }
+
+#[test]
+fn consumers_count_their_seconds_from_the_start_of_the_producers() {
+    let fixture = Fixture::new(Broker::start(Fault::None));
+    let scenario = "defaults = { partitions = 3, size = 20, seconds = 0.15, fetch_wait_ms = 1 }\n\
+                    part = [{ command = 'consume' }, { command = 'produce', rate = 1000 }]";
+    fs::write(fixture.dir.path().join("s.toml"), scenario).unwrap();
+    let (status, text) = finish(fixture.spawn("scenario s.toml", SHELL));
+    assert_eq!(status, Some(0), "{text}");
+    // The producers start later than the consumers by more than these seconds.
+    let results = &fixture.run_file()["parts"][0]["results"];
+    assert!(results["records"].as_u64() > Some(0) || results["lag"].as_u64() > Some(0), "{text}");
+}

@@ -65,6 +65,8 @@ pub(crate) enum Fault {
     DropResponses,
     /// Fails every seventh Produce request with a retriable error and appends nothing.
     RetriableErrors,
+    /// Closes the connection on every Fetch request.
+    DropFetches,
     /// Omits aborted transactions from Fetch responses.
     OmitAbortedTransactions,
 }
@@ -218,6 +220,7 @@ impl Call<'_> {
                 let response = self.produce(&request)?;
                 if request.acks == 0 { Some(Bytes::new()) } else { self.reply::<ProduceRequest>(&response) }
             }
+            ApiKey::Fetch if self.fault == Fault::DropFetches => None,
             ApiKey::Fetch => self.reply::<FetchRequest>(&self.fetch(&self.request(reader))),
             ApiKey::DeleteTopics => self.reply::<DeleteTopicsRequest>(&self.delete(&self.request(reader))),
             ApiKey::FindCoordinator => {
