@@ -7,7 +7,6 @@ mod settling;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use serde::de::IgnoredAny;
 use serde_derive::Deserialize;
 use serde_json::{Map, Value};
 pub(crate) use settling::keeps_falling;
@@ -67,7 +66,7 @@ pub(crate) struct Run {
     pub(crate) limit: Option<LimitStep>,
     /// The brokers whose usage was measured. Older files have none, and measured at most one.
     #[serde(default)]
-    brokers: Vec<IgnoredAny>,
+    brokers: Vec<MeasuredBroker>,
     pub(crate) host: Host,
     pub(crate) broker: Broker,
     pub(crate) parts: Vec<Part>,
@@ -128,6 +127,11 @@ pub(crate) struct Broker {
     brokers: usize,
     #[serde(default)]
     pub(crate) build: Option<BTreeMap<String, String>>,
+}
+
+#[derive(Debug, Deserialize)]
+struct MeasuredBroker {
+    usage: Option<ProcessUsage>,
 }
 
 /// One part of a run. A single command has one part, and a scenario has several.
@@ -325,8 +329,9 @@ impl Run {
             warnings.push(format!("{} had not settled: {}.", self.label, reasons.join("; ")));
         }
         warnings.extend(self.client_limits.iter().map(|limit| format!("In {}, {limit}.", self.label)));
-        let measured = self.brokers.len().max(1);
-        if self.usage.broker.is_some() && measured < self.broker.brokers {
+        let known = self.brokers.iter().filter_map(|broker| broker.usage.as_ref()?.cpu_s);
+        let measured = if self.brokers.is_empty() { 1 } else { known.count() };
+        if (self.usage.broker.is_some() || !self.brokers.is_empty()) && measured < self.broker.brokers {
             warnings.push(format!(
                 "{} measured only {measured} of {} brokers, so its CPU, disk and memory figures are incomplete.",
                 self.label, self.broker.brokers
@@ -572,6 +577,7 @@ mod tests {
         bad["faults"] = json!(["3 records lost"]);
         bad["interrupted"] = json!(true);
         bad["broker"]["brokers"] = json!(3);
+        bad["brokers"] = json!([{"usage": {"cpu_s": 1.0}}, {"usage": {"cpu_s": null}}, {"usage": null}]);
         bad["warnings"] = json!(["the client was a bottleneck"]);
         bad["tool"]["build"] = json!("debug");
         bad["parts"][0]["results"]["records_due"] = json!(8000);

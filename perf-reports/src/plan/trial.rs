@@ -82,7 +82,7 @@ struct Usages {
 
 #[derive(Deserialize)]
 struct Usage {
-    resident_bytes_max: f64,
+    resident_bytes_max: Option<f64>,
     intervals: Vec<Interval>,
 }
 
@@ -103,7 +103,7 @@ struct Interval {
     seconds: f64,
     due: f64,
     records: f64,
-    cpu_s: f64,
+    cpu_s: Option<f64>,
     written_bytes: Option<f64>,
 }
 
@@ -116,7 +116,7 @@ impl RunFile {
             (self.broker.brokers, self.brokers.iter().filter_map(|each| each.usage.as_ref()));
         let (Some(usage), true) = (&self.usage.broker, measured.clone().count() == nodes) else {
             return Err(format!(
-                "it measured {} of {nodes} brokers; repeat the run with --metrics for each",
+                "it measured {} of {nodes} brokers; repeat the run with --metrics for each, and keep all running",
                 measured.count()
             ));
         };
@@ -124,7 +124,7 @@ impl RunFile {
             return Err("the run failed its own checks".to_owned());
         }
         let cluster = self.cluster()?;
-        let resident_bytes = measured.map(|usage| usage.resident_bytes_max).fold(0.0, f64::max);
+        let resident_bytes = measured.filter_map(|usage| usage.resident_bytes_max).fold(0.0, f64::max);
         let mut profile = Profile {
             description: self.describe(&cluster),
             shard_resident_bytes: resident_bytes / cluster.shards,
@@ -267,7 +267,12 @@ impl RunFile {
         for load in &mut mix {
             load.records_per_s /= records_per_s;
         }
-        let cores = |usage: &Usage| per_second(&usage.intervals, span, |interval| interval.cpu_s);
+        let cores =
+            |usage: &Usage| per_second(&usage.intervals, span, |interval| interval.cpu_s.unwrap_or(f64::NAN));
+        let (cpu_cores, client_cores) = (cores(usage), self.usage.client.as_ref().map_or(0.0, cores));
+        if (cpu_cores + client_cores).is_nan() {
+            return Err(format!("\"{}\", during which the CPU time is unknown", producers[0].name));
+        }
         let written =
             per_second(&usage.intervals, span, |interval| interval.written_bytes.unwrap_or(f64::NAN));
         let threads: f64 = parts.iter().map(|part| part.count("threads")).sum();
@@ -279,8 +284,8 @@ impl RunFile {
             cluster: Cluster { client_cores: cluster.shared_cores.unwrap_or(threads), ..cluster },
             samples: vec![Sample {
                 records_per_s,
-                cpu_cores: cores(usage),
-                client_cores: self.usage.client.as_ref().map_or(0.0, cores),
+                cpu_cores,
+                client_cores,
                 // At saturation, an unknown share of the batches may have bypassed the commit log.
                 disk_bytes_per_s: (!is_saturated && written.is_finite()).then_some(written),
             }],

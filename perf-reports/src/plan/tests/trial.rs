@@ -65,7 +65,12 @@ fn run_with_one_load_gets_wide_marked_ranges() {
 #[test]
 fn unusable_run_is_rejected_with_its_cause() {
     type Change = fn(&mut Value);
-    let changes: [(Change, &str); 5] = [
+    let changes: [(Change, &str); 7] = [
+        (|run| run["brokers"][1]["usage"] = Value::Null, "measured 2 of 3 brokers"),
+        (
+            |run| run["usage"]["broker"]["intervals"] = json!([{"start_s": 0, "seconds": 2, "cpu_s": null}, {"start_s": 2, "seconds": 4, "cpu_s": null}]),
+            "CPU time is unknown",
+        ),
         (|run| run["broker"]["brokers"] = json!(4), "measured 3 of 4 brokers"),
         (|run| run["brokers"][1]["shards"] = Value::Null, "needs --metrics"),
         (|run| run["failed"] = json!(true), "failed its own checks"),
