@@ -233,7 +233,7 @@ mod tests {
         let mut empty = run_json(RunParams { p99_ms: 0.0, mb_per_s: 0.0, ..RunParams::default() });
         empty["parts"][0]["latencies"][0]["count"] = json!(0);
         empty["parts"][0]["results"]["seconds"] = json!(0);
-        let page = super::document(None, &[run_from_json("a", &empty)], Some(20.0)).markdown();
+        let page = document(None, &[run_from_json("a", &empty)]).markdown();
         assert!(!["p99", "Percentiles", "per second"].iter().any(|text| page.contains(text)), "{page}");
     }
 

@@ -34,11 +34,20 @@ fn summarize(runs: &[&Run], target_ms: Option<f64>) -> String {
         clauses.extend(span.map(|span| format!("{} p99 {span} ms", display_name(name))));
     }
     let mut sentences = vec![clauses.join(", ")];
-    if let Some(target) = target_ms.filter(|_| runs.iter().any(|run| run.main_p99_ms().is_some())) {
-        let late = runs.iter().filter(|run| run.main_p99_ms().is_some_and(|ms| ms > target));
-        let late: Vec<&str> = late.map(|run| run.label.as_str()).collect();
-        let verdict =
-            if late.is_empty() { "met".to_owned() } else { format!("missed by: {}", late.join(", ")) };
+    if let Some(target) = target_ms {
+        let labels = |selects: &dyn Fn(&Run) -> bool| {
+            let labels = runs.iter().filter(|run| selects(run)).map(|run| run.label.as_str());
+            labels.collect::<Vec<_>>().join(", ")
+        };
+        let late = labels(&|run| run.main_p99_ms().is_some_and(|ms| ms > target));
+        // The latencies of a failed run lack the records that never arrived.
+        let unknown = labels(&|run| run.main_p99_ms().is_none_or(|ms| run.failed && ms <= target));
+        let verdict = match (late.is_empty(), unknown.is_empty()) {
+            (true, true) => "met".to_owned(),
+            (true, false) => format!("unknown for: {unknown}"),
+            (false, true) => format!("missed by: {late}"),
+            (false, false) => format!("missed by: {late}, and unknown for: {unknown}"),
+        };
         sentences.push(format!("The p99 target of {} ms is {verdict}", compact(target)));
     }
     let with_warnings: Vec<&str> =
@@ -81,5 +90,8 @@ mod tests {
              2000, flat."
         );
         assert!(summary(&runs[..1], Some(20.0)).ends_with("is met."));
+        runs[0].failed = true;
+        runs[1].parts[0].latencies.clear();
+        assert!(summary(&runs[..2], Some(20.0)).contains("is unknown for: 500, 2000."));
     }
 }
