@@ -145,8 +145,9 @@ impl RunFile {
         }
         profile.warnings.dedup();
         if profile.cases.is_empty() {
-            let reason = "No load was steady for five seconds.";
-            return Err(profile.warnings.pop().unwrap_or(reason.to_owned()));
+            // If there are phases, the last warning says why one was left out.
+            let left_out = profile.warnings.pop().filter(|_| !phases.is_empty());
+            return Err(left_out.unwrap_or("No load was steady for five seconds.".to_owned()));
         }
         Ok(profile)
     }

@@ -74,7 +74,7 @@ fn unusable_run_is_rejected_with_its_cause() {
         (|run| run["broker"]["brokers"] = json!(4), "measured 3 of 4 brokers"),
         (|run| run["brokers"][1]["shards"] = Value::Null, "needs --metrics"),
         (|run| run["failed"] = json!(true), "failed its own checks"),
-        (|run| run["parts"] = json!([]), "steady for five seconds"),
+        (|run| (run["parts"], run["tool"]["build"]) = (json!([]), json!("debug")), "steady for five seconds"),
         (|run| run["parts"][0]["settings"]["in_flight"] = json!(0), "in_flight of \"max-large\" cannot be 0"),
     ];
     for (change, expected) in changes {
