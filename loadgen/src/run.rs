@@ -134,15 +134,8 @@ impl Run {
         let mut faults: Vec<String> = reports.iter().flat_map(|report| report.faults().to_owned()).collect();
         faults.extend(workers.iter().filter_map(WorkerRecord::fault));
         let settling = Settling::judge(&self.parts, &recording.parts);
-        if !interrupted {
-            self.parts.iter().zip(&reports).for_each(|(part, report)| warn_if_starved(part, report));
-        }
-        let usage = recording.broker.as_ref().filter(|_| self.parts.len() > 1).map(|usage| {
-            let mut report = Report::new();
-            let before = Usage { written_bytes: Some(0), ..Usage::default() };
-            report.put_usage("broker", before, usage.total(), report.work());
-            ("all parts".to_owned(), report)
-        });
+        self.parts.iter().zip(&reports).filter(|_| !interrupted).for_each(warn_if_starved);
+        let usage = recording.broker.as_ref().filter(|_| self.parts.len() > 1).map(usage_of_all_parts);
         if let Some(path) = output.json.as_deref() {
             let settling = settling.clone();
             let metadata = RunMetadata {
@@ -249,8 +242,15 @@ impl Run {
     }
 }
 
+fn usage_of_all_parts(usage: &UsageRecord) -> (String, Report) {
+    let mut report = Report::new();
+    let before = Usage { written_bytes: Some(0), ..Usage::default() };
+    report.put_usage("broker", before, usage.total(), report.work());
+    ("all parts".to_owned(), report)
+}
+
 /// Warns if a consumer received records for much less than its `--seconds`.
-fn warn_if_starved(part: &Part, report: &Report) {
+fn warn_if_starved((part, report): (&Part, &Report)) {
     if let Command::Consume(args) = &part.command
         && let Some((asked, seconds)) = args.seconds.zip(report.number("seconds"))
         && part.until.is_empty()

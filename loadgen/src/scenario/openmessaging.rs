@@ -359,7 +359,7 @@ testDurationMinutes: 2 # comment
         let scenario = read(WORKLOAD, line).unwrap();
         assert_eq!(settings(&scenario, 0, "topics seconds rate"), "7 3 0");
         assert_eq!(settings(&scenario, 1, "topics seconds rate acks keys"), "7 3 50 1 uniform:10000");
-        assert_eq!(scenario.record.warmup_s, 1.0);
+        assert!((scenario.record.warmup_s - 1.0).abs() < 1e-9);
     }
 
     #[test]

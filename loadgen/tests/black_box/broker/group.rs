@@ -85,6 +85,7 @@ impl Group {
             let is_leader = state.members[0] == id;
             let member = |member: &String| JoinGroupResponseMember {
                 member_id: member.clone().into(),
+                metadata: request.protocols[0].metadata.clone(),
                 ..JoinGroupResponseMember::default()
             };
             Some(JoinGroupResponse {
