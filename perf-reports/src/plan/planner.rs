@@ -150,6 +150,7 @@ pub(crate) fn compute_plan<'a>(
     let needed = design.needed_nodes();
     let mut behavior = vec![design.describe_saturation(source.mark()), design.describe_shards()];
     behavior.extend(design.describe_memory());
+    behavior.extend(design.explain_upper_end(needed));
     behavior.push("Latency is not predicted. Measure it with your load.".to_owned());
     let assumed = requirements.client_settings(&node_load.workloads, false).into_iter().enumerate();
     let assumptions = assumed.filter(|(_, settings)| !settings.is_empty()).flat_map(|(index, settings)| {
@@ -159,6 +160,9 @@ pub(crate) fn compute_plan<'a>(
             settings
         }
     });
+    let chosen = requirements.nodes.filter(|_| requirements.node_cores.is_none()).map(|nodes| {
+        format!("--cores {} (chosen for --nodes {nodes}; all counts are of this machine type)", node.cores)
+    });
     let shares = node_load.shares[..4].iter().map(|(resource, share)| (resource.label(protocol), *share));
     let shares = shares.chain([("saturation", node_load.saturation.0)]);
     Ok(Plan {
@@ -166,7 +170,7 @@ pub(crate) fn compute_plan<'a>(
         summary: format!("{}; {bottleneck} runs out first.", design.summary(needed)),
         suffices: sizing.bottleneck(node_load).is_none(),
         behavior,
-        assumptions: assumptions.collect(),
+        assumptions: assumptions.chain(chosen).collect(),
         conditions: machines::conditions(calibration, requirements, demand, node, node_load),
         resource_usage: shares.map(|(name, share)| (name.to_owned(), share * 100.0)).collect(),
         requirements: requirements.describe(demand),
@@ -262,6 +266,25 @@ impl Design<'_> {
 
     fn load_in(&self, scenario: Scenario) -> NodeLoad {
         self.sizing.load_with(&self.demand.in_scenario(scenario), self.survivors, self.node_load.disks)
+    }
+
+    /// Explains an upper end of more than twice the expected machines, if CPU time is its cause.
+    fn explain_upper_end(&self, needed: Range) -> Option<String> {
+        let (high, node) = (self.load_in(Scenario::Pessimistic), self.sizing.node);
+        if needed.high <= 2.0 * needed.expected || self.sizing.bottleneck(&high) != Some(Resource::Cpu) {
+            return None;
+        }
+        let demand = self.demand.in_scenario(Scenario::Pessimistic);
+        let doubled = self.sizing.load_with(&demand, 2.0 * self.survivors, high.disks);
+        Some(format!(
+            "The upper end of the machines is due to CPU time: each then needs {} cores, and twice as many still \
+             need {} each, because more leaders get smaller requests. It assumes that all work costs more with each \
+             shard in use beyond the measured {} per node. This load uses {}, and even a small topic takes one.",
+            compact(high.cpu_cores),
+            compact(doubled.cpu_cores),
+            node.measured_shards,
+            (high.usage.traffic.shards / self.survivors).ceil()
+        ))
     }
 
     /// Says how many machines are needed, or whether the given number suffices.

@@ -109,3 +109,13 @@ fn unsettled_run_gets_a_warning_unless_only_the_start_of_a_short_step_differs() 
     assert!(!warns(7, |second| if second < 2 { 100 } else { 1000 }));
     assert!(warns(7, |second| 300 * second + 1) && warns(20, |_| 1000));
 }
+
+#[test]
+fn plan_explains_a_wide_range_and_a_chosen_machine_type() {
+    let options = "--nodes 6 --replicas 3 --retention 3d --disk 15.36TB --disks-max 12 \
+        --topic ingress=600MB/s,producers=200,keyed,partitions=300,fan-out=3,consumers=30 \
+        --topic ingress=20MB/s,topics=40,partitions=6,retention=7d";
+    let plan = plan_from(&TRIAL, options).unwrap();
+    assert!(plan["behavior"].to_string().contains("upper end of the machines is due to CPU"), "{plan}");
+    assert!(plan["assumed"].to_string().contains("(chosen for --nodes 6"), "{plan}");
+}
