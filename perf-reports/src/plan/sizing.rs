@@ -161,19 +161,7 @@ impl Sizing<'_> {
         let cpu_cores = usage.cpu_cores / used_nodes * cpu_error;
         let (own_share, own_limit) = saturation_share(&streams, |stream| stream.saturation);
         let (best_share, best_limit) = saturation_share(&streams, |stream| stream.best);
-        let throughput = match best_limit {
-            Limit::Disk => Resource::DiskBandwidth,
-            Limit::InFlight | Limit::Clients => Resource::Producers,
-            Limit::Shard
-                if demand
-                    .topics
-                    .iter()
-                    .any(|topic| topic.workload.all_replicas() < nodes * cluster.shards) =>
-            {
-                Resource::Partitions
-            }
-            Limit::Shard | Limit::Cores => Resource::Cpu,
-        };
+        let throughput = limiting_resource(best_limit, demand, &cluster);
 
         let disk_written = usage.disk_bytes_per_s / used_nodes * node.disk_error.at(demand.scenario);
         let disk_read = egress * demand.cold_share + led * uploads;
@@ -318,6 +306,17 @@ struct Stream {
     saturation: Saturation,
     /// The saturation with enough producers.
     best: Saturation,
+}
+
+/// Returns the resource of which more would lift the `limit` of the throughput.
+fn limiting_resource(limit: Limit, demand: &Demand, cluster: &Cluster) -> Resource {
+    let leaves_shards_idle = |topic: &Topic| topic.workload.all_replicas() < cluster.nodes * cluster.shards;
+    match limit {
+        Limit::Disk => Resource::DiskBandwidth,
+        Limit::InFlight | Limit::Clients => Resource::Producers,
+        Limit::Shard if demand.topics.iter().any(leaves_shards_idle) => Resource::Partitions,
+        Limit::Shard | Limit::Cores => Resource::Cpu,
+    }
 }
 
 /// Returns the load as a fraction of its saturation, and the limit: that of one topic, or of what all share.
