@@ -107,7 +107,7 @@ struct ScenarioParser<'a> {
     overrides: Vec<&'a (String, String)>,
     /// Each command's options, as the option name and whether it takes a value.
     commands: Vec<(String, Vec<(String, bool)>)>,
-    /// What `{run}` expands to in a group name.
+    /// The ID that replaces `{run}` in a group name.
     run: String,
 }
 

@@ -92,7 +92,7 @@ impl Consumer {
         }
     }
 
-    /// Waits for the last fetches, which show whether the brokers still answer.
+    /// Waits for the last fetches, which show whether the brokers still respond.
     pub(super) async fn finish(&self) {
         for reader in self.readers.take() {
             if self.shared.error.borrow().is_none() && !self.shared.has_enough() {
