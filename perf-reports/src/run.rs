@@ -7,7 +7,6 @@ mod settling;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use serde::de::IgnoredAny;
 use serde_derive::Deserialize;
 use serde_json::{Map, Value};
 pub(crate) use settling::keeps_falling;
@@ -67,7 +66,7 @@ pub(crate) struct Run {
     pub(crate) limit: Option<LimitStep>,
     /// The brokers whose usage was measured. Older files have none, and measured at most one.
     #[serde(default)]
-    brokers: Vec<IgnoredAny>,
+    brokers: Vec<MeasuredBroker>,
     pub(crate) host: Host,
     pub(crate) broker: Broker,
     pub(crate) parts: Vec<Part>,
@@ -130,6 +129,11 @@ pub(crate) struct Broker {
     pub(crate) build: Option<BTreeMap<String, String>>,
 }
 
+#[derive(Debug, Deserialize)]
+struct MeasuredBroker {
+    usage: Option<ProcessUsage>,
+}
+
 /// One part of a run. A single command has one part, and a scenario has several.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Part {
@@ -156,6 +160,7 @@ pub(crate) struct Latency {
     pub(crate) from: String,
     #[serde(default)]
     pub(crate) to: String,
+    count: Option<u64>,
     /// Pairs of percentile and milliseconds, in ascending order.
     #[serde(default)]
     pub(crate) spectrum: Vec<(f64, Option<f64>)>,
@@ -289,16 +294,13 @@ impl Run {
 
     fn workload_without(&self, without: &[&str]) -> Workload {
         let mut settings = BTreeMap::new();
-        for (index, part) in self.parts.iter().enumerate() {
+        for part in &self.parts {
             for (name, value) in &part.settings {
                 let is_default = matches!(value, Value::Null | Value::Bool(false))
                     || value.as_f64().is_some_and(|number| LATER_DEFAULTS.contains(&(name, number)));
                 if !is_default && !without.contains(&name.as_str()) {
-                    let key = if self.parts.len() == 1 {
-                        name.clone()
-                    } else {
-                        format!("{index} {}/{name}", part.name)
-                    };
+                    let key =
+                        if self.parts.len() == 1 { name.clone() } else { format!("{}/{name}", part.name) };
                     settings.insert(key, normalize_value(name, value));
                 }
             }
@@ -327,8 +329,9 @@ impl Run {
             warnings.push(format!("{} had not settled: {}.", self.label, reasons.join("; ")));
         }
         warnings.extend(self.client_limits.iter().map(|limit| format!("In {}, {limit}.", self.label)));
-        let measured = self.brokers.len().max(1);
-        if self.usage.broker.is_some() && measured < self.broker.brokers {
+        let known = self.brokers.iter().filter_map(|broker| broker.usage.as_ref()?.cpu_s);
+        let measured = if self.brokers.is_empty() { 1 } else { known.count() };
+        if (self.usage.broker.is_some() || !self.brokers.is_empty()) && measured < self.broker.brokers {
             warnings.push(format!(
                 "{} measured only {measured} of {} brokers, so its CPU, disk and memory figures are incomplete.",
                 self.label, self.broker.brokers
@@ -354,9 +357,12 @@ impl Run {
 }
 
 impl Part {
-    /// Returns a numeric result by name.
+    /// Returns a numeric result by name. A latency without samples and a rate over no time are unknown.
     pub(crate) fn result(&self, name: &str) -> Option<f64> {
-        self.results.get(name).and_then(Value::as_f64)
+        let mut empty = self.latencies.iter().filter(|latency| latency.count == Some(0));
+        let is_unknown = name.ends_with("_ms") && empty.any(|latency| name.starts_with(&latency.name))
+            || name.ends_with("_per_s") && self.result("seconds") == Some(0.0);
+        self.results.get(name).and_then(Value::as_f64).filter(|_| !is_unknown)
     }
 
     /// Returns whether the part had a fixed rate and achieved it.
@@ -365,9 +371,9 @@ impl Part {
         counts.is_some_and(|(records, due)| records >= due * COMPLETED_FRACTION_MIN)
     }
 
-    /// Returns a latency by its canonical name.
+    /// Returns a latency by its canonical name, if it has samples.
     pub(crate) fn latency(&self, name: &str) -> Option<&Latency> {
-        self.latencies.iter().find(|latency| latency.canonical_name() == name)
+        self.latencies.iter().find(|latency| latency.canonical_name() == name && latency.count != Some(0))
     }
 }
 
@@ -436,7 +442,7 @@ fn normalize_value(name: &str, value: &Value) -> String {
         ("from", Some("earliest")) => "beginning".to_owned(),
         ("from", Some("latest")) => "end".to_owned(),
         (_, Some(text)) => text.to_owned(),
-        (_, None) => value.to_string(),
+        (_, None) => value.to_string().trim_end_matches(".0").to_owned(),
     }
 }
 
@@ -545,6 +551,17 @@ mod tests {
     }
 
     #[test]
+    fn difference_names_the_part_and_prints_integers() {
+        let with = |replicas: Value| {
+            let mut run = run_json(RunParams::default());
+            let other = json!({"name": "readers", "settings": {"replicas": replicas}});
+            run["parts"].as_array_mut().unwrap().push(other);
+            run_from_json("a", &run).workload()
+        };
+        assert_eq!(with(json!(-1.0)).differences(&with(json!(30))), ["readers/replicas: -1 and 30"]);
+    }
+
+    #[test]
     fn runs_differing_only_in_rate_share_a_curve() {
         let one = run("a", RunParams { rate: 1000.0, ..RunParams::default() });
         let other = run("b", RunParams { rate: 2000.0, ..RunParams::default() });
@@ -560,6 +577,7 @@ mod tests {
         bad["faults"] = json!(["3 records lost"]);
         bad["interrupted"] = json!(true);
         bad["broker"]["brokers"] = json!(3);
+        bad["brokers"] = json!([{"usage": {"cpu_s": 1.0}}, {"usage": {"cpu_s": null}}, {"usage": null}]);
         bad["warnings"] = json!(["the client was a bottleneck"]);
         bad["tool"]["build"] = json!("debug");
         bad["parts"][0]["results"]["records_due"] = json!(8000);

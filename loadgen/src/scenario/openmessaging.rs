@@ -184,7 +184,7 @@ impl Workload<'_> {
         let mut consumers = self.part("consumers", "consume", &common);
         consumers.shielded.push("rate");
         consumers.settings.extend([
-            self.setting("group", "name", &topic),
+            self.setting("group", "name", format!("{topic}-{{run}}")),
             self.setting("groups", "subscriptionsPerTopic", groups),
             self.setting("from", "name", "end"),
             self.setting(
@@ -359,7 +359,7 @@ testDurationMinutes: 2 # comment
         let scenario = read(WORKLOAD, line).unwrap();
         assert_eq!(settings(&scenario, 0, "topics seconds rate"), "7 3 0");
         assert_eq!(settings(&scenario, 1, "topics seconds rate acks keys"), "7 3 50 1 uniform:10000");
-        assert_eq!(scenario.record.warmup_s, 1.0);
+        assert!((scenario.record.warmup_s - 1.0).abs() < 1e-9);
     }
 
     #[test]

@@ -20,6 +20,8 @@ pub(super) const RUN_FILE: FileKind = FileKind { name: "run file or profile", ki
 const SETTLING_S: f64 = 1.9;
 /// The shortest time that is measured.
 const MEASURED_S_MIN: f64 = 1.9;
+/// The longest measured time of a short step, whose start alone can make loadgen call it unsettled.
+const STEP_S_MAX: f64 = 8.0;
 /// The factor within which two rates or sizes count as the same.
 const RATE_TOLERANCE: f64 = 1.2;
 /// The unacknowledged bytes that the producers of one thread of loadgen share.
@@ -30,6 +32,8 @@ pub(super) struct RunFile {
     tool: Tool,
     started_at: String,
     failed: bool,
+    #[serde(default)]
+    unsettled: Vec<String>,
     host: Host,
     broker: ClusterRecord,
     #[serde(default)]
@@ -78,7 +82,7 @@ struct Usages {
 
 #[derive(Deserialize)]
 struct Usage {
-    resident_bytes_max: f64,
+    resident_bytes_max: Option<f64>,
     intervals: Vec<Interval>,
 }
 
@@ -99,7 +103,7 @@ struct Interval {
     seconds: f64,
     due: f64,
     records: f64,
-    cpu_s: f64,
+    cpu_s: Option<f64>,
     written_bytes: Option<f64>,
 }
 
@@ -112,7 +116,7 @@ impl RunFile {
             (self.broker.brokers, self.brokers.iter().filter_map(|each| each.usage.as_ref()));
         let (Some(usage), true) = (&self.usage.broker, measured.clone().count() == nodes) else {
             return Err(format!(
-                "it measured {} of {nodes} brokers; repeat the run with --metrics for each",
+                "it measured {} of {nodes} brokers; repeat the run with --metrics for each, and keep all running",
                 measured.count()
             ));
         };
@@ -120,7 +124,7 @@ impl RunFile {
             return Err("the run failed its own checks".to_owned());
         }
         let cluster = self.cluster()?;
-        let resident_bytes = measured.map(|usage| usage.resident_bytes_max).fold(0.0, f64::max);
+        let resident_bytes = measured.filter_map(|usage| usage.resident_bytes_max).fold(0.0, f64::max);
         let mut profile = Profile {
             description: self.describe(&cluster),
             shard_resident_bytes: resident_bytes / cluster.shards,
@@ -129,18 +133,36 @@ impl RunFile {
         if self.tool.build == "debug" {
             profile.warnings.push("A debug build of loadgen made the run.".to_owned());
         }
-        for span in self.phases(usage) {
-            match self.case(&span, usage, cluster) {
+        let phases = self.phases(usage);
+        for reason in self.unsettled.iter().filter(|reason| !self.is_skipped(reason, &phases)) {
+            profile.warnings.push(format!("The run had not settled, so its costs may be wrong ({reason})."));
+        }
+        for span in &phases {
+            match self.case(span, usage, cluster) {
                 Ok(case) => profile.add(case),
                 Err(reason) => profile.warnings.push(format!("The model leaves out {reason}.")),
             }
         }
         profile.warnings.dedup();
         if profile.cases.is_empty() {
-            let reason = "No load was steady for five seconds.";
-            return Err(profile.warnings.pop().unwrap_or(reason.to_owned()));
+            // If there are phases, the last warning says why one was left out.
+            let left_out = profile.warnings.pop().filter(|_| !phases.is_empty());
+            return Err(left_out.unwrap_or("No load was steady for five seconds.".to_owned()));
         }
         Ok(profile)
+    }
+
+    /// Returns whether a reason in `unsettled` names a short step whose rate was steady while it was measured.
+    fn is_skipped(&self, reason: &str, phases: &[Span]) -> bool {
+        let part = self.parts.iter().find(|part| reason.starts_with(&format!("{}: ", part.name)));
+        part.is_some_and(|part| {
+            phases.iter().filter(|span| part.covers(span)).all(|span| {
+                let middle = f64::midpoint(span.start, span.end);
+                let rate = |half: Span| per_second(&part.intervals, &half, |interval| interval.records);
+                span.end - span.start <= STEP_S_MAX
+                    && is_similar(rate(span.start..middle), rate(middle..span.end))
+            })
+        })
     }
 
     fn cluster(&self) -> Result<Cluster, String> {
@@ -246,7 +268,12 @@ impl RunFile {
         for load in &mut mix {
             load.records_per_s /= records_per_s;
         }
-        let cores = |usage: &Usage| per_second(&usage.intervals, span, |interval| interval.cpu_s);
+        let cores =
+            |usage: &Usage| per_second(&usage.intervals, span, |interval| interval.cpu_s.unwrap_or(f64::NAN));
+        let (cpu_cores, client_cores) = (cores(usage), self.usage.client.as_ref().map_or(0.0, cores));
+        if (cpu_cores + client_cores).is_nan() {
+            return Err(format!("\"{}\", during which the CPU time is unknown", producers[0].name));
+        }
         let written =
             per_second(&usage.intervals, span, |interval| interval.written_bytes.unwrap_or(f64::NAN));
         let threads: f64 = parts.iter().map(|part| part.count("threads")).sum();
@@ -258,8 +285,8 @@ impl RunFile {
             cluster: Cluster { client_cores: cluster.shared_cores.unwrap_or(threads), ..cluster },
             samples: vec![Sample {
                 records_per_s,
-                cpu_cores: cores(usage),
-                client_cores: self.usage.client.as_ref().map_or(0.0, cores),
+                cpu_cores,
+                client_cores,
                 // At saturation, an unknown share of the batches may have bypassed the commit log.
                 disk_bytes_per_s: (!is_saturated && written.is_finite()).then_some(written),
             }],

@@ -65,11 +65,16 @@ fn run_with_one_load_gets_wide_marked_ranges() {
 #[test]
 fn unusable_run_is_rejected_with_its_cause() {
     type Change = fn(&mut Value);
-    let changes: [(Change, &str); 5] = [
+    let changes: [(Change, &str); 7] = [
+        (|run| run["brokers"][1]["usage"] = Value::Null, "measured 2 of 3 brokers"),
+        (
+            |run| run["usage"]["broker"]["intervals"] = json!([{"start_s": 0, "seconds": 2, "cpu_s": null}, {"start_s": 2, "seconds": 4, "cpu_s": null}]),
+            "CPU time is unknown",
+        ),
         (|run| run["broker"]["brokers"] = json!(4), "measured 3 of 4 brokers"),
         (|run| run["brokers"][1]["shards"] = Value::Null, "needs --metrics"),
         (|run| run["failed"] = json!(true), "failed its own checks"),
-        (|run| run["parts"] = json!([]), "steady for five seconds"),
+        (|run| (run["parts"], run["tool"]["build"]) = (json!([]), json!("debug")), "steady for five seconds"),
         (|run| run["parts"][0]["settings"]["in_flight"] = json!(0), "in_flight of \"max-large\" cannot be 0"),
     ];
     for (change, expected) in changes {
@@ -86,4 +91,31 @@ fn many_keyed_producers_get_a_bounded_plan() {
     assert!(plan["figures"]["nodes"]["high"].is_f64(), "{}", plan["summary"]);
     let reasons = plan["extrapolated_because"].to_string();
     assert!(reasons.contains("TLS was not measured") && !reasons.contains("producers:"), "{reasons}");
+}
+
+#[test]
+fn unsettled_run_gets_a_warning_unless_only_the_start_of_a_short_step_differs() {
+    let warns = |seconds: u32, records: fn(u32) -> u32| {
+        let profile = altered(|run| {
+            keep_part(run, "default");
+            let interval =
+                |second| json!({"start_s": second, "seconds": 1, "due": 1000, "records": records(second)});
+            run["parts"][0]["intervals"] = (0..seconds).map(interval).collect();
+            run["parts"][0]["settings"]["seconds"] = Value::Null;
+            run["unsettled"] = json!(["default: the p50 fell"]);
+        });
+        profile.unwrap().warnings.concat().contains("had not settled")
+    };
+    assert!(!warns(7, |second| if second < 2 { 100 } else { 1000 }));
+    assert!(warns(7, |second| 300 * second + 1) && warns(20, |_| 1000));
+}
+
+#[test]
+fn plan_explains_a_wide_range_and_a_chosen_machine_type() {
+    let options = "--nodes 6 --replicas 3 --retention 3d --disk 15.36TB --disks-max 12 \
+        --topic ingress=600MB/s,producers=200,keyed,partitions=300,fan-out=3,consumers=30 \
+        --topic ingress=20MB/s,topics=40,partitions=6,retention=7d";
+    let plan = plan_from(&TRIAL, options).unwrap();
+    assert!(plan["behavior"].to_string().contains("upper end of the machines is due to CPU"), "{plan}");
+    assert!(plan["assumed"].to_string().contains("(chosen for --nodes 6"), "{plan}");
 }
