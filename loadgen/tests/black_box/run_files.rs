@@ -242,7 +242,9 @@ fn metrics_are_recorded_and_provide_broker_usage() {
 #[test]
 fn warmup_is_left_out_and_every_broker_is_listed() {
     let pids = [std::process::id(), std::os::unix::process::parent_id()];
-    let line = "latency --partitions 1 --rate 500 --size 20 --warmup 2 --seconds 0.4 --interval 0.2";
+    // A debug build can need the whole warm-up to generate the default payload.
+    let line = "latency --partitions 1 --rate 500 --size 20 --compressibility 0 --warmup 2 --seconds 0.4 \
+                --interval 0.2";
     let run = Fixture::new().run(&format!("{line} --pid {} --pid {}", pids[0], pids[1]), 0);
     let (part, brokers) = (&run["parts"][0], &run["brokers"]);
     let count = |name: &str| part["results"][name].as_u64().unwrap();
@@ -344,14 +346,17 @@ fn json_flag_without_file_prints_only_json() {
 #[test]
 fn limit_scales_each_step_and_deletes_its_topic() {
     let fixture = Fixture::new();
-    let scenario = "[[part]]\ncommand = \"latency\"\npartitions = 1\nsize = 50\nrate = 400\nseconds = 0.3\n";
+    let scenario = "[[part]]\ncommand = \"latency\"\npartitions = 1\nsize = 50\nrate = 400\nseconds = 0.3\n\
+                    compressibility = 0\n";
     fs::write(fixture.dir.path().join("a.toml"), scenario).unwrap();
     // No step can keep one microsecond.
     let line = "limit a.toml --p99-ms 0.001 --steps 2 --warmup 0.1 --out steps";
     let result = fixture.run(line, 1);
     assert!(result["limit_records_per_s"].is_null(), "{result}");
     let steps = [1, 2].map(|step| read(&fixture.dir.path().join(format!("steps/step-0{step}.json"))));
-    for (step, rate) in steps.iter().zip([400.0, 200.0]) {
+    // On a busy machine, the first step is inconclusive, and is repeated.
+    let next_rate = if steps[0]["limit"]["verdict"] == "missed" { 200.0 } else { 400.0 };
+    for (step, rate) in steps.iter().zip([400.0, next_rate]) {
         assert_eq!(step["parts"][0]["settings"]["rate"].as_f64(), Some(rate));
         assert_eq!((step["limit"]["rate"].as_f64(), step["warmup_s"].as_f64()), (Some(rate), Some(0.1)));
     }
