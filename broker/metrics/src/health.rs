@@ -405,10 +405,15 @@ impl StorageFaults {
 }
 
 impl Tally {
-    /// Counts one partition. `name` is called only for the first.
+    /// Counts one partition. The tally names the first one that is not internal, and calls `name` only until it has that.
     pub fn add(&mut self, name: impl FnOnce() -> String) {
+        let is_internal = |name: &str| name.starts_with("__");
         if self.count == 0 {
             self.first = name();
+        } else if is_internal(&self.first)
+            && let Some(name) = Some(name()).filter(|name| !is_internal(name))
+        {
+            self.first = name;
         }
         self.count += 1;
     }

@@ -56,6 +56,10 @@ pub struct Entry {
     pub summary: String,
     /// A clause about its cause.
     pub detail: Option<String>,
+    /// The ID of the first record that a stuck consumer has not finished, if it is known.
+    pub record: Option<String>,
+    /// A sentence that says how to end the symptom.
+    pub remedy: Option<String>,
     /// The command line to run next.
     pub command: String,
 }

@@ -3,7 +3,10 @@
 
 use std::num::NonZeroU32;
 
+use broker_config::authorizer::USER_PREFIX;
+use broker_metadata::image::MetadataImage;
 use broker_metadata::messaging::vhost::UserAttributes;
+use broker_metadata::records::acl::WILDCARD;
 use bytes::Bytes;
 use wire::kafka::{ErrorCode, Str};
 use wire::scram::{Credential, Hash, ITERATIONS_MAX, ITERATIONS_MIN, SALT_BYTES_MAX};
@@ -51,7 +54,7 @@ impl Command for AlterUser {
 
     fn decide(&self, context: &mut CommandContext<'_>) -> DecisionResult<()> {
         let (users, mut records) = (context.image.users(), Vec::new());
-        check_user_name(&self.name)?;
+        check_new_user_name(context.image, &self.name)?;
         let hash = Hash::from_code(self.mechanism).ok_or_else(|| {
             CommandError::new(ErrorCode::UnsupportedSaslMechanism, "Unknown SCRAM mechanism")
         })?;
@@ -94,7 +97,7 @@ impl Command for AlterUser {
 }
 
 impl SaltedPassword {
-    fn credential(&self, hash: Hash) -> Result<Credential, CommandError> {
+    pub(super) fn credential(&self, hash: Hash) -> Result<Credential, CommandError> {
         let iterations =
             NonZeroU32::new(self.iterations.max(0) as u32).filter(|count| *count >= ITERATIONS_MIN);
         let iterations = iterations.ok_or_else(|| unacceptable("Too few iterations"))?;
@@ -123,6 +126,25 @@ pub fn check_user_name(name: &str) -> Result<(), CommandError> {
         )));
     }
     Ok(())
+}
+
+/// Like [`check_user_name`], but also rejects the names that are easily mistaken for another user or for all users, unless
+/// the user already has an account or grants.
+pub fn check_new_user_name(image: &MetadataImage, name: &str) -> Result<(), CommandError> {
+    check_user_name(name)?;
+    let problem = if name == WILDCARD {
+        "stands for all users in ACLs"
+    } else if name.starts_with(USER_PREFIX) {
+        "is written like the principal of an ACL; omit 'User:'"
+    } else if name.trim() != name {
+        "starts or ends with a space"
+    } else {
+        return Ok(());
+    };
+    if image.has_account(name) || image.grants(Some(name)).next().is_some() {
+        return Ok(());
+    }
+    Err(unacceptable(format!("The username '{name}' {problem}")))
 }
 
 fn unacceptable(message: impl Into<String>) -> CommandError {

@@ -78,6 +78,13 @@ pub struct Receipt {
     offset: i64,
 }
 
+impl Receipt {
+    /// Returns the offset of the message in its part of the queue.
+    pub fn offset(self) -> i64 {
+        self.offset
+    }
+}
+
 /// The parameters of a consumer.
 #[derive(Debug, Clone, Default)]
 pub struct ConsumeOptions {

@@ -513,7 +513,7 @@ pub enum TopicCommand {
     /// List topics with their partitions, record counts and sizes; prints only names when piped
     #[command(visible_alias = "ls")]
     List {
-        /// List only topics whose name contains this text
+        /// List only topics whose name contains this text, ignoring case
         text: Option<String>,
         /// List only topics whose name sorts after this one
         #[arg(long, value_name = "NAME")]

@@ -13,6 +13,8 @@ use crate::offsets::{EARLIEST, LATEST, offsets};
 use crate::record_id::RecordId;
 
 const DAY_SECONDS: i64 = 86_400;
+/// The numbers with 13 digits, which as milliseconds since the Unix epoch are the years 2001 to 2286.
+const TIMESTAMPS_MS: std::ops::Range<i64> = 1_000_000_000_000..10_000_000_000_000;
 
 /// A position that resolves to one offset in each partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -94,6 +96,17 @@ impl Position {
         offset.clamp(first, end.max(first))
     }
 
+    /// Reads an offset as a timestamp in milliseconds, if it looks like one and is past all of the `ends`.
+    #[must_use]
+    pub fn or_timestamp(self, ends: &BTreeMap<i32, i64>) -> Self {
+        match self {
+            Self::Offset(ms) if TIMESTAMPS_MS.contains(&ms) && ends.values().all(|end| *end < ms) => {
+                Self::Time(ms)
+            }
+            other => other,
+        }
+    }
+
     /// Returns warnings for partitions in which an explicitly requested offset is out of range.
     pub fn warnings(self, positions: &BTreeMap<i32, i64>) -> Vec<String> {
         let Self::Offset(wanted) = self else { return Vec::new() };
@@ -109,7 +122,8 @@ impl Position {
         let mut warnings = Vec::new();
         if !beyond.is_empty() {
             warnings.push(format!(
-                "--from {wanted} is past the end offset ({beyond}); printing only new records"
+                "--from {wanted} is past the end offset ({beyond}); printing only new records{}",
+                timestamp_advice(wanted)
             ));
         }
         if !before.is_empty() {
@@ -181,12 +195,22 @@ impl Target {
             if *offset > *end {
                 return Err(CliError::Usage(format!(
                     "offset {offset} is past the end offset {end} of partition {index} of {name}; \
-                     select a --partition or use end"
+                     select a --partition or use end{}",
+                    timestamp_advice(*offset)
                 )));
             }
             *offset = starts[index].max(*offset);
         }
         Ok(wanted)
+    }
+}
+
+/// Returns a clause for an offset that may be meant as a Unix timestamp in seconds or milliseconds.
+fn timestamp_advice(offset: i64) -> String {
+    if TIMESTAMPS_MS.contains(&offset) || TIMESTAMPS_MS.contains(&offset.saturating_mul(1000)) {
+        format!("; for a Unix timestamp, write @{offset}")
+    } else {
+        String::new()
     }
 }
 

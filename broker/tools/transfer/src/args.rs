@@ -266,6 +266,9 @@ pub struct SearchArgs {
     /// End of the range to search, exclusive
     #[arg(long, value_name = "POSITION", default_value = "end", allow_hyphen_values = true)]
     pub until: String,
+    /// With a time in --until, search to the end of each partition, for records that arrived over two minutes late
+    #[arg(long)]
+    pub include_late: bool,
     /// Search only this partition
     #[arg(long, short)]
     pub partition: Option<i32>,
@@ -350,7 +353,7 @@ pub struct RedriveArgs {
     pub from: Option<String>,
     /// The AMQP queue, share group or POP group whose dead letters are redriven, or an AMQP dead-letter queue
     #[arg(long, group = "copying")]
-    #[arg(conflicts_with_all = ["from", "from_group", "record", "filter", "keep_timestamps", "trust_origin"])]
+    #[arg(conflicts_with_all = ["from", "from_group", "filter", "keep_timestamps", "trust_origin"])]
     pub queue: Option<String>,
     /// Virtual host of --queue [default: /]
     #[arg(long, group = "copying", conflicts_with = "from")]
@@ -375,9 +378,10 @@ pub struct RedriveArgs {
     /// Skip the records before the position of this share group or consumer group in the source
     #[arg(long, value_name = "GROUP", group = "copying")]
     pub from_group: Option<String>,
-    /// Redrive only this record of the source; later runs skip it
-    #[arg(long, value_name = "PARTITION/OFFSET", group = "copying")]
-    #[arg(conflicts_with_all = ["from_group", "cursor", "max", "filter"])]
+    /// Redrive only this record, as `queue dead-letters` names it: PARTITION/OFFSET in a topic, where later runs skip it,
+    /// or OFFSET@DIGEST in an AMQP queue
+    #[arg(long, group = "copying", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(conflicts_with_all = ["from_group", "cursor", "max", "filter", "msg_id"])]
     pub record: Option<String>,
     /// Redrive only records that match this tag expression or SQL92 selector (see consume --help); the others
     /// remain for later runs

@@ -68,6 +68,8 @@ pub struct Summary {
     /// The number of offsets in the searched ranges.
     total: i64,
     remaining: i64,
+    /// The number of later offsets that a search by time has left out. Only the first page has it.
+    unsearched: i64,
     /// The cursor for the next page, unless the search is complete.
     pub cursor: Option<String>,
     /// A message for each name in `--filter` that no record has.
@@ -88,7 +90,15 @@ enum Method {
 impl Summary {
     /// Returns the summary for a record that was read by its ID.
     pub fn of_named_record() -> Self {
-        Self { method: Method::Id, matched: 1, total: 1, remaining: 0, cursor: None, warnings: Vec::new() }
+        Self {
+            method: Method::Id,
+            matched: 1,
+            total: 1,
+            remaining: 0,
+            unsearched: 0,
+            cursor: None,
+            warnings: Vec::new(),
+        }
     }
 }
 
@@ -129,6 +139,7 @@ pub fn find(args: &SearchArgs, render: &Render<'_>, emit: &mut Emit<'_>) -> Resu
         matched,
         total,
         remaining: search.remaining_offsets(),
+        unsearched: bounds.unsearched,
         cursor: bounds.cursor(&search.remaining_ranges()),
         warnings: search.renderer.filter.warnings(),
     })

@@ -14,7 +14,7 @@ use wire::scram::Hash;
 use super::vhosts::{self, check_attributes};
 use super::{Effect, Planned, Rejection, global_parameters};
 use crate::command::{Command as _, CommandContext};
-use crate::commands::alter_user::{AlterUser, SaltedPassword, check_user_name};
+use crate::commands::alter_user::{AlterUser, SaltedPassword, check_new_user_name, check_user_name};
 use crate::commands::user_removal::{self, applied, check_administrator_remains, credential_removals};
 use crate::limits::USERS_MAX;
 
@@ -65,8 +65,13 @@ pub(super) fn put(
     password: &PasswordChange,
     tags: &[String],
 ) -> Planned {
-    check_user_name(name)?;
     let image = context.image;
+    // A hash belongs to a user that exists in another cluster.
+    if matches!(password, PasswordChange::Imported(..)) {
+        check_user_name(name)?;
+    } else {
+        check_new_user_name(image, name)?;
+    }
     let current = image.messaging().user(name);
     if current.is_none() && image.messaging().users().len() >= USERS_MAX {
         return Err(precondition_failed(format!("the limit of {USERS_MAX} users is reached")).into());

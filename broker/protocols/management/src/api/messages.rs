@@ -15,6 +15,7 @@ use broker_metrics::protocols::ClientProtocol;
 use broker_server::namespaces::{self, Charges, Subject};
 use bytes::Bytes;
 use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
 use wire::amqp::ReplyCode;
 use wire::amqp::method::QueueDeclare;
 use wire::amqp::properties::{self, Properties};
@@ -115,10 +116,23 @@ pub(super) async fn peek(call: &Call<'_>, vhost: &str, queue: &str) -> Result {
     let count = query.integer::<u64>("count")?.unwrap_or(1).min(limits::MESSAGES_MAX);
     let mut out = String::from("[");
     for stored in host::peek(call.messaging, &queue, count as u32).await? {
-        let state = json!({ "redelivered": stored.is_redelivered, "offset": stored.offset });
+        let record = record_name(stored.offset, &stored.message);
+        let state =
+            json!({ "redelivered": stored.is_redelivered, "offset": stored.offset, "record": record });
         write_message(&mut out, &stored.message, state, &format).await;
     }
     Ok(Response::new(200, out + "]"))
+}
+
+/// Returns the name `OFFSET@DIGEST` of a message. The digest tells it from others with the same offset, which may be in
+/// another partition, or in an earlier queue with the same name.
+pub(super) fn record_name(offset: i64, message: &Message) -> String {
+    let mut digest = Sha256::new_with_prefix((message.body.len() as u64).to_be_bytes());
+    digest.update(&message.routing_key);
+    digest.update(message.properties().message_id.unwrap_or_default());
+    digest.update(&message.body[..message.body.len().min(limits::CHUNK_BYTES)]);
+    let digest = digest.finalize();
+    format!("{offset}@{:08x}", u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]))
 }
 
 /// Declares a queue, publishes a message to it and gets one.

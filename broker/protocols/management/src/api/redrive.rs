@@ -1,5 +1,6 @@
 //! `POST /api/queues/VHOST/NAME/redrive`: moves dead letters back to their queues. RabbitMQ lacks this
-//! endpoint.
+//! endpoint. `redrive/RECORD` moves one message. Its name is in the path, because an older node would ignore it in the
+//! body and move all messages.
 //!
 //! One request is one bounded step with the caller's permissions. It takes messages, publishes them, and acknowledges
 //! each only after its confirm, so a failure can duplicate a message but not lose it. All other messages return to
@@ -21,7 +22,7 @@ use serde_json::{Value, json};
 use wire::kafka::Str;
 
 use super::Call;
-use super::messages::NoConsumers;
+use super::messages::{NoConsumers, record_name};
 use crate::limits::{
     MESSAGES_MAX, REDRIVE_FAILURES_MAX, REDRIVE_STEP_MESSAGES_MAX, REDRIVE_STEP_TIME, REDRIVE_TIMEOUT,
 };
@@ -33,6 +34,8 @@ struct Step<'a> {
     source: &'a QueueDefinition,
     to: Option<&'a str>,
     message_id: Option<&'a str>,
+    /// Selects one message, by its offset or its [`record_name`].
+    record: Option<&'a str>,
     /// Selects the messages that have died in this queue.
     origin: Option<&'a str>,
     skips_failed: bool,
@@ -64,7 +67,7 @@ impl ConfirmSink for Confirms {
     }
 }
 
-pub(super) async fn redrive(call: &Call<'_>, vhost: &str, queue: &str) -> Result {
+pub(super) async fn redrive(call: &Call<'_>, vhost: &str, queue: &str, record: Option<&str>) -> Result {
     let (messaging, client, body) = (call.messaging, call.client(vhost)?, call.body()?);
     let (source, to) = (client.readable_queue(messaging, queue)?, body.text("to")?);
     if source.kind == QueueType::Stream {
@@ -72,6 +75,11 @@ pub(super) async fn redrive(call: &Call<'_>, vhost: &str, queue: &str) -> Result
     }
     if let Some(to) = to.filter(|to| call.topology.queue(vhost, to).is_none()) {
         return Err(Failure::bad_request(format!("the target queue '{to:.255}' does not exist")));
+    }
+    if record.is_some_and(|record| !record.contains('@')) && call.topology.parts_of(&source).len() > 1 {
+        return Err(Failure::bad_request(
+            "the queue has several partitions, so an offset does not name a message",
+        ));
     }
     // Messages that die again during the redrive are beyond this depth, so it ends.
     let depth = match body.integer::<u64>("depth")? {
@@ -84,9 +92,10 @@ pub(super) async fn redrive(call: &Call<'_>, vhost: &str, queue: &str) -> Result
         source: &source,
         to,
         message_id: body.text("message_id")?,
+        record,
         origin: body.text("origin")?,
         skips_failed: body.flag("skip_failed")?,
-        includes_expired: body.flag("include_expired")? || body.text("message_id")?.is_some(),
+        includes_expired: body.flag("include_expired")? || body.text("message_id")?.or(record).is_some(),
         count: body.integer("count")?.unwrap_or(u64::MAX),
         remaining: depth,
         publisher: Publisher::new(messaging, &client, confirms.clone()),
@@ -113,6 +122,13 @@ pub(super) async fn redrive(call: &Call<'_>, vhost: &str, queue: &str) -> Result
     })))
 }
 
+fn has_name(offset: i64, message: &Message, name: &str) -> bool {
+    match name.split_once('@') {
+        None => name.parse() == Ok(offset),
+        Some((number, _)) => number.parse() == Ok(offset) && record_name(offset, message) == name,
+    }
+}
+
 impl Step<'_> {
     /// Examines the first messages without taking them.
     async fn preview(&mut self) -> Result<()> {
@@ -122,7 +138,7 @@ impl Step<'_> {
             if self.count == 0 || self.remaining == 0 {
                 break;
             }
-            if let Some((redriven, _)) = self.examine(&stored.message) {
+            if let Some((redriven, _)) = self.examine(stored.offset, &stored.message) {
                 *self.targets.entry(redriven.target.to_string()).or_default() += 1;
             }
             reactor::yield_if_needed().await;
@@ -192,7 +208,7 @@ impl Step<'_> {
                 self.remaining = 0;
                 break;
             };
-            if let Some((Redriven { target, message }, routes)) = self.examine(&letter) {
+            if let Some((Redriven { target, message }, routes)) = self.examine(receipt.offset(), &letter) {
                 self.publisher.send(&routes, &message);
                 sent.push((receipt, target));
                 deadline.get_or_insert(reactor::now() + REDRIVE_STEP_TIME);
@@ -208,7 +224,7 @@ impl Step<'_> {
     }
 
     /// Counts a message, and returns it with its routes unless it must stay in the source.
-    fn examine(&mut self, letter: &Message) -> Option<(Redriven, Routes)> {
+    fn examine(&mut self, offset: i64, letter: &Message) -> Option<(Redriven, Routes)> {
         if !self.includes_expired && Redriven::is_expired(self.source, letter) {
             // All remaining messages have expired too.
             self.expired = std::mem::take(&mut self.remaining);
@@ -217,10 +233,14 @@ impl Step<'_> {
         self.remaining -= 1;
         let id = letter.properties().message_id;
         if self.message_id.is_some_and(|wanted| Some(wanted.as_bytes()) != id)
+            || self.record.is_some_and(|wanted| !has_name(offset, letter, wanted))
             || self.origin.is_some_and(|origin| !Redriven::has_died_in(letter, origin))
         {
             self.unmatched += 1;
             return None;
+        }
+        if self.record.is_some() {
+            self.remaining = 0;
         }
         match self.route(letter) {
             Ok(routed) => {

@@ -101,7 +101,9 @@ pub(super) fn find<'a>(call: &'a Call<'a>, method: &str, path: &'a [&'a str]) ->
         "DELETE", ["queues", vhost, name], None, SMALL => queues::delete(call, vhost, name);
         "DELETE", ["queues", vhost, name, "contents"], None, SMALL => queues::purge(call, vhost, name);
         "POST", ["queues", vhost, name, "get"], None, LARGE => messages::get(call, vhost, name);
-        "POST", ["queues", vhost, name, "redrive"], None, LARGE => redrive::redrive(call, vhost, name);
+        "POST", ["queues", vhost, name, "redrive"], None, LARGE => redrive::redrive(call, vhost, name, None);
+        "POST", ["queues", vhost, name, "redrive", record], None, LARGE
+            => redrive::redrive(call, vhost, name, Some(*record));
         "GET", ["queues", vhost, name, "peek"], None, LARGE => messages::peek(call, vhost, name);
         "GET", ["queues", vhost, name, "bindings"], None, LARGE => bindings::list_to(call, [vhost, "q", name]);
 

@@ -133,8 +133,35 @@ fn entry(finding: &Finding) -> Entry {
         count: *count,
         summary: summarize(*symptom, subject.kind, *count),
         detail: optional(detail),
+        record: (*symptom == Symptom::Stuck).then(|| blocking_record(detail)).flatten(),
+        remedy: remedy(*symptom, subject.kind).map(str::to_owned),
         command: CommandLine::from_arguments(&words).to_string(),
     }
+}
+
+/// Returns the ID of the record that the detail of a stuck group names. The format of a [`Finding`] between nodes has no
+/// field for it.
+fn blocking_record(detail: &str) -> Option<String> {
+    match detail.split(' ').collect::<Vec<_>>()[..] {
+        ["partition", partition, "of", topic, "stays", "at", "offset", offset]
+        | [.., "failed", "at", "offset", offset, "in", "partition", partition, "of", topic] => {
+            Some(format!("{topic}-{partition}-{offset}"))
+        }
+        _ => None,
+    }
+}
+
+fn remedy(symptom: Symptom, kind: SubjectKind) -> Option<&'static str> {
+    Some(match (symptom, kind) {
+        (Symptom::Stuck, SubjectKind::Group) => {
+            "Fix or restart the consumer. If a record makes it fail, stop the group's consumers and skip that record."
+        }
+        (Symptom::Stuck, SubjectKind::ShareGroup | SubjectKind::Queue) => {
+            "Fix or restart the consumer, or close its connection. Its messages then go to the other consumers."
+        }
+        (Symptom::Stuck, SubjectKind::MqttSession) => "Fix or restart the client, or delete its session.",
+        _ => return None,
+    })
 }
 
 fn summarize(symptom: Symptom, kind: SubjectKind, count: u64) -> String {

@@ -10,6 +10,12 @@ pub struct PageArgs {
     /// Show only this partition
     #[arg(long, short)]
     pub partition: Option<i32>,
+    /// Show only the records with exactly this key, or with this word in their x-keys header
+    #[arg(long, short, allow_hyphen_values = true)]
+    pub key: Option<String>,
+    /// Show only the records with this message ID
+    #[arg(long, value_name = "ID", allow_hyphen_values = true)]
+    pub msg_id: Option<String>,
     /// Show at most N records
     #[arg(long, short = 'n', alias = "limit", value_name = "N", default_value_t = 100)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=100_000))]
@@ -28,11 +34,12 @@ pub struct PageArgs {
     subcommand_negates_reqs = true,
     disable_help_subcommand = true,
     after_help = "\
-Pages follow the order in which the records were sent, and each page is sorted by due time.
+Pages follow the order in which the records were sent, in reverse with --key or --msg-id, and each page is sorted \
+by due time.
 Requires read on the topic and describe on the cluster.
 
 Examples:
-  corelane timers orders
+  corelane timers orders --key customer-7
   corelane timers cancel orders-3-1042"
 )]
 pub struct TimersArgs {

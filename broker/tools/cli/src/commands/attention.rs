@@ -6,6 +6,8 @@ use broker_client::connection::Connection;
 use broker_client::error::CliError;
 use broker_client::output::{self, format_duration, sanitize};
 use broker_client::{client_settings, operation, position};
+use broker_command_line::CommandLine;
+use broker_metrics::health::Verdict;
 use broker_operations::attention::{Attention, Entry, History, List};
 use broker_operations::{Reference, to_json};
 use serde_json::Value;
@@ -29,14 +31,25 @@ pub(crate) fn run(with_history: bool) -> Result<(), CliError> {
         json["history"] = total_history(&mut connection, &mut text)?;
     }
     write_text(&attention, usize::MAX, &mut text)?;
-    if attention.attention.is_empty() && attention.omitted == 0 && attention.missing_nodes.is_empty() {
-        writeln!(text, "nothing needs attention")?;
-    }
     if output::is_json() {
         return output::print(&json, |_| String::new());
     }
     // An empty list must not suggest that the cluster is healthy.
-    Survey::of(ClusterState::fetch_for_status(client_settings::server())?).finish(json, &text)
+    let survey = Survey::of(ClusterState::fetch_for_status(client_settings::server())?);
+    let is_empty = attention.attention.is_empty() && attention.omitted == 0;
+    if is_empty && attention.missing_nodes.is_empty() && survey.verdict == Verdict::Healthy {
+        writeln!(text, "nothing needs attention")?;
+    }
+    note_unavailable(survey.verdict, &mut text)?;
+    survey.finish(json, &text)
+}
+
+/// Marks the lists as incomplete if some partitions cannot be measured.
+pub(crate) fn note_unavailable(verdict: Verdict, out: &mut impl Write) -> Result<(), CliError> {
+    if verdict == Verdict::Unavailable {
+        writeln!(out, "the backlogs in unavailable partitions are missing or old")?;
+    }
+    Ok(())
 }
 
 pub(crate) fn list(connection: &mut Connection) -> Result<Attention, CliError> {
@@ -124,6 +137,11 @@ fn describe(entry: &Entry, now_ms: i64) -> String {
         entry.detail.as_ref().map(|detail| format!("  {detail}")),
         entry.client.as_ref().map(|client| format!("  {client_label}: {client}")),
         Some(format!("  since: {since:.0}, {} ago", format_duration((now_ms - since_ms).max(0) / 1000))),
+        entry
+            .record
+            .as_ref()
+            .map(|id| format!("  record: {}", CommandLine::new("corelane search").option("--id", id))),
+        entry.remedy.as_ref().map(|remedy| format!("  remedy: {remedy}")),
         Some(format!("  next: {}", entry.command)),
     ];
     lines.into_iter().flatten().map(|line| sanitize(&line) + "\n").collect()

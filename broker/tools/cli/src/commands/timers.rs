@@ -67,7 +67,13 @@ fn fetch(name: &str, scope: QueryScope, args: &PageArgs) -> Result<Page, CliErro
     if let Some(cursor) = &args.cursor {
         ranges.extend(parse_cursor(cursor, &topic)?);
     }
-    let request = QueryRecordsRequest { topic: name.into(), scope: scope.code(), ..Default::default() };
+    let request = QueryRecordsRequest {
+        topic: name.into(),
+        scope: scope.code(),
+        key: args.key.clone().map(Into::into),
+        message_id: args.msg_id.clone().map(Into::into),
+        ..Default::default()
+    };
     let deadline = args.time_limit_ms.map(|limit| Instant::now() + Duration::from_millis(limit.into()));
     let page = Pager::new(request, ranges).with_limits(args.count as usize, deadline).run(&mut router)?;
     if page.records.is_empty()

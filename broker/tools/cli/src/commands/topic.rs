@@ -150,7 +150,8 @@ fn list(
     loop {
         let page = cluster.list_topics(&listing)?;
         let mut topics = page.topics;
-        topics.retain(|topic| (with_internal || !topic.is_internal) && name_of(topic).contains(text));
+        topics.retain(|topic| with_internal || !topic.is_internal);
+        topics.retain(|topic| name_of(topic).to_ascii_lowercase().contains(&text.to_ascii_lowercase()));
         topics.retain(|topic| name_of(topic).as_str() > after);
         topics.truncate(count);
         count -= topics.len();

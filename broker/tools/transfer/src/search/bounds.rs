@@ -27,6 +27,8 @@ pub(super) struct Bounds {
     pub(super) from_ms: Option<i64>,
     /// The first timestamp that is too late.
     pub(super) until_ms: Option<i64>,
+    /// The number of offsets after `ranges`, among which a late record may have a timestamp before `until_ms`.
+    pub(super) unsearched: i64,
 }
 
 impl Bounds {
@@ -40,7 +42,12 @@ impl Bounds {
             let (offsets, times) = cursor.split_once('@').unwrap_or((cursor.as_str(), ""));
             let (from, until) = times.split_once('-').unwrap_or_default();
             let ranges = parse_cursor(offsets, topic)?;
-            return Ok(Self { ranges, from_ms: from.parse().ok(), until_ms: until.parse().ok() });
+            return Ok(Self {
+                ranges,
+                from_ms: from.parse().ok(),
+                until_ms: until.parse().ok(),
+                unsearched: 0,
+            });
         }
         let (from, until, partition) = match &args.id {
             Some(id) => {
@@ -48,14 +55,27 @@ impl Bounds {
             }
             None => (Position::parse(&args.from)?, Position::parse(&args.until)?, args.partition),
         };
+        let partitions = partitions(topic, partition)?;
+        let log_ends = Position::End.resolve(cluster, topic, &partitions)?;
+        let [from, until] =
+            [from, until].map(|it| if args.id.is_some() { it } else { it.or_timestamp(&log_ends) });
         let time_ms = |position| if let Position::Time(ms) = position { Some(ms) } else { None };
         let (from_ms, until_ms) = (time_ms(from), time_ms(until));
-        let until = until_ms.map_or(until, |ms| Position::Time(ms.saturating_add(DISORDER_MS_MAX)));
-        let partitions = partitions(topic, partition)?;
+        let until = match until {
+            Position::Time(_) if args.include_late => Position::End,
+            Position::Time(ms) => Position::Time(ms.saturating_add(DISORDER_MS_MAX)),
+            other => other,
+        };
         let starts = from.resolve(cluster, topic, &partitions)?;
-        let ends = until.resolve(cluster, topic, &partitions)?;
+        let ends = if until == Position::End {
+            log_ends.clone()
+        } else {
+            until.resolve(cluster, topic, &partitions)?
+        };
+        let after = |index: &i32| (log_ends[index] - ends[index].max(starts[index])).max(0);
+        let unsearched = until_ms.map_or(0, |_| partitions.iter().map(after).sum());
         let ranges = starts.into_iter().map(|(partition, start)| (partition, start..ends[&partition]));
-        Ok(Self { ranges: ranges.collect(), from_ms, until_ms })
+        Ok(Self { ranges: ranges.collect(), from_ms, until_ms, unsearched })
     }
 
     pub(super) fn has_times(&self) -> bool {

@@ -101,6 +101,7 @@ impl<'a> Lookup<'a> {
             matched,
             total: count_offsets(&bounds.ranges),
             remaining: count_offsets(&remaining),
+            unsearched: bounds.unsearched,
             cursor: bounds.cursor(&remaining),
             warnings: filter.warnings(),
         })

@@ -61,7 +61,7 @@ pub fn run(args: &SearchArgs) -> Result<(), CliError> {
 impl Summary {
     /// Prints how many records were found, how, and how to continue.
     pub fn print(&self, args: &SearchArgs) -> Result<(), CliError> {
-        let Self { method, matched, total, remaining, cursor, warnings } = self;
+        let Self { method, matched, total, remaining, unsearched, cursor, warnings } = self;
         let scanned = total - remaining;
         let (name, phrase) = match method {
             Method::Id => ("id", "by ID"),
@@ -76,6 +76,7 @@ impl Summary {
                 "matched": matched,
                 "scanned": scanned,
                 "remaining": remaining,
+                "unsearched": unsearched,
                 "cursor": cursor,
                 "warnings": warnings,
             });
@@ -86,6 +87,13 @@ impl Summary {
         note(&format!("found {matched} in {scanned} of {records} {phrase}{}", hint.unwrap_or_default()));
         for warning in warnings {
             note(warning);
+        }
+        if *unsearched > 0 {
+            note(&format!(
+                "did not search {} after the time range; to find any that arrived over two minutes late, add \
+                 --include-late",
+                pluralize(*unsearched as usize, "record")
+            ));
         }
         let is_lookup = matches!(method, Method::Id | Method::KeyIndex | Method::BrokerScan);
         if is_lookup && *matched == 0 && cursor.is_none() && !args.hidden {

@@ -56,9 +56,11 @@ impl Lister<'_> {
     /// Lists whole topics until the page is full. Returns the first name of the next page.
     async fn fill_page(&mut self, listing: &ListingRequest) -> Option<Str> {
         let mut budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+        let text = listing.name_contains.to_ascii_lowercase();
+        let matches = |name: &str| text.is_empty() || name.to_ascii_lowercase().contains(&text);
         for topic in self.view.iter_from(&listing.first_name) {
             self.has_hidden_topics |= topic.is_none();
-            if let Some(topic) = topic.filter(|topic| topic.name.contains(listing.name_contains.as_str())) {
+            if let Some(topic) = topic.filter(|topic| matches(&topic.name)) {
                 if self.partitions_left == 0 {
                     return Some(topic.name.clone());
                 }

@@ -62,7 +62,8 @@ pub(super) fn rate(count: Count) -> f64 {
 }
 
 fn covers(range: &TopicRange, topic: &str) -> bool {
-    (range.first.as_str()..=range.last.as_str()).contains(&topic) && topic.contains(&range.text)
+    (range.first.as_str()..=range.last.as_str()).contains(&topic)
+        && topic.to_ascii_lowercase().contains(&range.text.to_ascii_lowercase())
 }
 
 fn visible_topic<'a>(graph: &Graph<'a>, queue: &QueueDefinition) -> Option<&'a str> {

@@ -135,7 +135,9 @@ fn render(message: &Value) -> String {
         ("body", summary.into_iter().flatten().collect::<Vec<_>>().join(", ").into()),
     ];
     fields.extend(envelope.map(|(key, value)| (key.to_owned(), value)));
-    let keys = ["exchange", "routing_key", "redelivered"].into_iter();
+    fields.extend(message.get("record").map(|record| ("record".to_owned(), record.clone())));
+    let keys =
+        ["exchange", "routing_key", "redelivered"].into_iter().chain(message.get("record").map(|_| "record"));
     let keys: Vec<&str> = keys.chain(properties.iter().map(String::as_str)).chain(["body"]).collect();
     let lines = message["payload"].as_str().unwrap_or_default().lines();
     let body: String = lines.map(|line| output::sanitize(&line.replace('\t', "    ")) + "\n").collect();

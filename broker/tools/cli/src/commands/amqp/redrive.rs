@@ -43,7 +43,12 @@ pub(crate) fn run(args: &RedriveArgs) -> Result {
     progress::start();
     let mut connection = Connection::open(client_settings::server())?;
     let api = &mut Api::new(&mut connection, args.vhost.as_deref())?;
-    let holder = if of_queue.is_some() { None } else { queues::dead_letter_queue(api, queue)? };
+    // An offset belongs to the queue that is named.
+    let holder = if of_queue.is_some() || args.record.is_some() {
+        None
+    } else {
+        queues::dead_letter_queue(api, queue)?
+    };
     let (queue, origin) = (holder.as_deref().unwrap_or(queue), holder.is_some().then_some(queue.as_str()));
     if args.to.as_deref() == Some(queue) {
         return Err(CliError::Usage("the source and --to must be different queues".to_owned()));
@@ -92,7 +97,8 @@ fn with_queues_for_topics(args: &RedriveArgs) -> Result<Option<RedriveArgs>> {
 impl Redrive<'_> {
     fn move_all(&mut self, api: &mut Api<'_>) -> Result {
         let (args, started) = (self.args, Instant::now());
-        let target = api.object(&QUEUE, self.queue)?.join(&["redrive"]);
+        let target =
+            api.object(&QUEUE, self.queue)?.join(&["redrive"]).join(args.record.as_deref().as_slice());
         let depth = args.cursor.as_deref().map(str::parse::<u64>).transpose();
         let mut depth = depth.map_err(|_| CliError::Usage("--cursor is not that of a queue".to_owned()))?;
         let rate = args.rate.filter(|_| !args.dry_run);
@@ -126,9 +132,9 @@ impl Redrive<'_> {
                 return Err(CliError::Failed(format!("cannot redrive {target}: {}", sanitize(error))));
             }
             if let Some(failure) = self.failures().next().filter(|_| !args.skip_failed && !args.dry_run) {
-                return Err(CliError::Failed(format!(
-                    "{failure}; to continue without it, add --skip-failed"
-                )));
+                let advice =
+                    if args.record.is_some() { "" } else { "; to continue without it, add --skip-failed" };
+                return Err(CliError::Failed(format!("{failure}{advice}")));
             }
             if args.dry_run || self.number("remaining") == 0 || args.max == Some(self.redriven()) {
                 break;
@@ -142,6 +148,16 @@ impl Redrive<'_> {
             if args.time_limit_ms.is_some_and(|limit| started.elapsed().as_millis() >= limit.into()) {
                 break;
             }
+        }
+        let is_missing = self.redriven() + self.number("failed") + self.number("remaining") == 0;
+        if let Some(name) = args.record.as_ref().or(args.msg_id.as_ref())
+            && is_missing
+            && args.cursor.is_none()
+        {
+            self.latest = Value::Null;
+            return Err(CliError::NotFound(sanitize(&format!(
+                "{target} has no ready message '{name}'; it may have been redriven or consumed"
+            ))));
         }
         self.failures().for_each(|failure| note(&failure));
         Ok(())
@@ -177,7 +193,10 @@ impl Redrive<'_> {
             ("expired", "expired, which needs --include-expired"),
             ("remaining", rest),
         ] {
-            clauses.extend((self.number(name) > 0).then(|| format!("{} {phrase}", self.number(name))));
+            clauses.extend(
+                (self.number(name) > 0 && self.args.record.is_none())
+                    .then(|| format!("{} {phrase}", self.number(name))),
+            );
         }
         sanitize(&clauses.join("; "))
     }

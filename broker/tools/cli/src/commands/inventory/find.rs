@@ -28,7 +28,7 @@ pub(crate) fn run(args: &FindArgs) -> Result<(), CliError> {
     let (groups, has_all_groups) = groups::references();
     let matching = groups.iter().filter(|group| group.name.to_lowercase().contains(&wanted));
     rows.extend(matching.map(|it| (it.name.clone(), to_json(it))));
-    rows.sort_by(|(a, _), (b, _)| (a.len(), a).cmp(&(b.len(), b)));
+    rows.sort_by(|(a, _), (b, _)| (a.len(), *a != args.text, a).cmp(&(b.len(), *b != args.text, b)));
     if !has_all_groups || !has_all_sessions {
         note("a coordinator did not respond, so groups or MQTT sessions may be missing");
     }

@@ -190,7 +190,7 @@ fn show_amqp(args: &DeadLettersArgs, api: &mut Api<'_>, name: &str) -> Result<()
         return Err(CliError::Usage(reason.to_owned()));
     }
     let letters = amqp::queues::dead_letters(api, name, args.count as usize)?;
-    print_page(letters, &["queue", "age_ms", "reason", "value"])
+    print_page(letters, &["queue", "record", "age_ms", "reason", "value"])
 }
 
 /// Prints dead letters that are not in a topic.
@@ -269,7 +269,11 @@ fn row(letter: &Value) -> Value {
     let shown = |name: &str| json_record::shown_field(letter, name);
     let origin = &letter["origin"];
     json!({
-        "record": format!("{}/{}", letter["partition"], letter["offset"]),
+        "record": if letter["queue"].is_null() {
+            format!("{}/{}", letter["partition"], letter["offset"]).into()
+        } else {
+            letter["record"].clone()
+        },
         "age_ms": letter["timestamp"].as_i64().map(|timestamp| now_ms().saturating_sub(timestamp).max(0)),
         "origin": origin["topic"].as_str().map(|topic| format!("{topic}/{}/{}", origin["partition"], origin["offset"])),
         "queue": letter["queue"],

@@ -23,7 +23,10 @@ pub(crate) fn run(args: &RedriveArgs) -> Result<(), CliError> {
             let settings = queue_settings::fetch(cluster, name)?;
             // Several groups can share a dead-letter topic.
             let filter = format!("\"{HEADER_PREFIX}group\" = '{}'", name.replace('\'', "''"));
-            (queue_settings::dead_letter_topic(&settings).map(str::to_owned), Some(filter))
+            (
+                queue_settings::dead_letter_topic(&settings).map(str::to_owned),
+                args.record.is_none().then_some(filter),
+            )
         }
     };
     if args.msg_id.is_some() || args.include_expired {
@@ -32,11 +35,15 @@ pub(crate) fn run(args: &RedriveArgs) -> Result<(), CliError> {
         )));
     }
     if from.is_none()
-        && (args.to.is_some() || args.rate.is_some() || args.max.is_some() || args.cursor.is_some())
+        && (args.to.is_some()
+            || args.rate.is_some()
+            || args.max.is_some()
+            || args.cursor.is_some()
+            || args.record.is_some())
     {
         return Err(CliError::Usage(format!(
             "group {name} has no dead-letter topic, so all its dead records are revived in place; omit --to, --rate, \
-             --max and --cursor"
+             --max, --record and --cursor"
         )));
     }
     let (dead, group) = (from.is_none(), from.is_none().then(|| name.clone()));
