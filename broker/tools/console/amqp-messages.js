@@ -2,16 +2,22 @@
 
 import { closeButton, dialog } from "./action.js";
 import { command, option, runCommand } from "./call.js";
+import { lastDeath, redriveMessage } from "./record-actions.js";
 import { FORMAT_FIELD, PREVIEW_BYTES_MAX, amqpProperties, codeColumn, copyButton, formatField } from "./records.js";
-import { field, h, size, table } from "./view.js";
+import { count, field, h, optionalColumn, size, table } from "./view.js";
 
-const MESSAGES_MAX = 50;
 const BODY_BYTES_MAX = 32 << 10;
+/** The number of messages of a peek, and the bytes of each body. The console limits the output of a command. */
+const PEEK_SIZES = [
+  { messages: 50, bodyBytes: BODY_BYTES_MAX },
+  { messages: 1000, bodyBytes: 2 << 10 },
+  { messages: 10_000, bodyBytes: 256 },
+];
 
 /** Returns a message's body in the form that `formatField` expects. */
-function body({ value, value_base64, size_bytes }) {
+function body({ value, value_base64, size_bytes }, bodyBytes) {
   if (value != null) return { value };
-  if (size_bytes <= BODY_BYTES_MAX) return { value_base64 };
+  if (size_bytes <= bodyBytes) return { value_base64 };
   // Text that was truncated in the middle of a character is not binary.
   try {
     const bytes = Uint8Array.from(atob(value_base64), (char) => char.charCodeAt(0));
@@ -21,16 +27,16 @@ function body({ value, value_base64, size_bytes }) {
   }
 }
 
-function showMessage(message, number) {
-  showBody(`Message ${number}`, body(message), message.size_bytes, amqpProperties(message));
+function showMessage({ message, number, bodyBytes }) {
+  showBody(`Message ${number}`, body(message, bodyBytes), message.size_bytes, amqpProperties(message), bodyBytes);
 }
 
 /** Opens a dialog with the start of a message body, which has `sizeBytes` in all, below the optional `details`. */
-export function showBody(title, content, sizeBytes, details = "") {
-  const [choice, text, isTruncated] = [field(FORMAT_FIELD), h("pre"), sizeBytes > BODY_BYTES_MAX];
+export function showBody(title, content, sizeBytes, details = "", shownBytes = BODY_BYTES_MAX) {
+  const [choice, text, isTruncated] = [field(FORMAT_FIELD), h("pre"), sizeBytes > shownBytes];
   choice.oninput = () => (text.textContent = formatField(content, "value", choice.control.value, BODY_BYTES_MAX));
   choice.oninput();
-  const extent = size(sizeBytes) + (isTruncated ? `, of which ${size(BODY_BYTES_MAX)} are shown` : "");
+  const extent = size(sizeBytes) + (isTruncated ? `, of which ${size(shownBytes)} are shown` : "");
   dialog(
     title,
     details,
@@ -41,29 +47,43 @@ export function showBody(title, content, sizeBytes, details = "") {
 }
 
 export function messages(vhost, queue, ...tools) {
-  const openButton = ({ number, message }) =>
-    h("button", { "aria-label": `Open message ${number}`, onclick: () => showMessage(message, number) }, "Open");
+  const buttons = (row) => [
+    h("button", { "aria-label": `Open message ${row.number}`, onclick: () => showMessage(row) }, "Open"),
+    row.record && redriveMessage({ vhost, name: queue }, row.record, row.properties, { value: row.body }),
+  ];
   const columns = [
-    { title: "Message", show: openButton },
+    { title: "Message", show: buttons },
     codeColumn("body"),
+    optionalColumn("reason"),
+    optionalColumn("origin", { title: "Died in" }),
+    optionalColumn("message_id", { title: "Message ID" }),
     "routing_key",
     "exchange",
     "size_bytes",
     { key: "redelivered", show: (row) => (row.redelivered ? "yes" : "no") },
   ];
   const peek = h("button", { type: "button" }, "Peek");
+  const more = h("button", { type: "button", hidden: true }, "Load more");
   const empty = "The queue has no ready messages, apart from any that wait for redelivery.";
-  const list = table("Next messages", columns, { tools: [...tools, peek], empty });
-  const hint = h("small", {}, `Peek shows the next ${MESSAGES_MAX} ready messages, and leaves them in the queue.`);
+  const list = table("Next messages", columns, { tools: [...tools, peek, more], empty, narrow: ["body", "reason"] });
+  const hint = h("small", {}, "Peek shows the next ready messages, and leaves them in the queue.");
+  let sizeIndex = 0;
+  more.onclick = () => {
+    sizeIndex = Math.min(sizeIndex + 1, PEEK_SIZES.length - 1);
+    peek.onclick();
+  };
   const errorBox = h("p", { class: "error", role: "alert" });
   list.firstChild.after(hint, errorBox);
   peek.onclick = async () => {
     peek.disabled = true;
-    const limits = ["--count", MESSAGES_MAX, "--truncate", BODY_BYTES_MAX];
+    const { messages: wanted, bodyBytes } = PEEK_SIZES[sizeIndex];
+    const limits = ["--count", wanted, "--truncate", bodyBytes];
     const args = command("queue peek", [queue], option("--vhost", vhost), limits);
     const { code, stderr, values } = await runCommand(args).catch((error) => ({ stderr: error.message }));
     [peek.disabled, errorBox.textContent] = [false, code === 0 ? "" : stderr];
     if (code !== 0) return;
+    more.hidden = values.length < wanted || sizeIndex === PEEK_SIZES.length - 1;
+    hint.textContent = `Peek shows the next ready messages, at most ${count(wanted)} or 16 MiB, and leaves them in the queue.`;
     // Remove the old rows first, or their buttons would remain and open the old messages.
     list.show([]);
     list.show(
@@ -71,8 +91,12 @@ export function messages(vhost, queue, ...tools) {
         ...message,
         message,
         number: index + 1,
+        bodyBytes,
+        reason: lastDeath(message.properties)?.reason.replaceAll("_", " "),
+        origin: lastDeath(message.properties)?.queue,
+        message_id: message.properties.message_id,
         exchange: message.exchange || "amq.default",
-        body: formatField(body(message), "value", "Text", PREVIEW_BYTES_MAX),
+        body: formatField(body(message, bodyBytes), "value", "Text", PREVIEW_BYTES_MAX),
       })),
     );
   };

@@ -9,7 +9,7 @@ import { command, option } from "./call.js";
 import { closeConnection, connections } from "./clients.js";
 import { redriveQueue } from "./dead-letters.js";
 import { selector } from "./lists.js";
-import { usesAny } from "./menu.js";
+import { isDisabled } from "./menu.js";
 import { messageRateChart } from "./overview.js";
 import { queueList } from "./queues.js";
 import { DEFAULT_EXCHANGE, asyncTiles, flowButton, queueListRoute } from "./resources.js";
@@ -163,7 +163,7 @@ function overview() {
   async function refresh(read) {
     const anyQueue = read(["queue", "list", "--protocol", "amqp", "--count", "1"]);
     const [[queues]] = await Promise.all([anyQueue, vhosts.load(read), rates.load()]);
-    notEnabled.hidden = usesAny("amqp", "stomp") || queues.length > 0;
+    notEnabled.hidden = !isDisabled("amqp", "stomp") || queues.length > 0;
     noQueues.hidden = queues.length > 0 || !notEnabled.hidden;
     rates.hidden = vhosts.hidden = !queues.length;
   }

@@ -1,7 +1,8 @@
 // The list "Needs attention" and the backlogs of all protocols, as `corelane status` prints them.
 
-import { session } from "./call.js";
-import { PROTOCOL_COLUMN, kindLabel, labeledLink, protocolBadge, resourceLink } from "./resources.js";
+import { commandLine } from "./call.js";
+import { onwardRoute } from "./records.js";
+import { PROTOCOL_COLUMN, kindLabel, labeledLink, protocolBadge, resourceLink, resourceRoute } from "./resources.js";
 import { chart, count, duration, h, patch, seconds, table } from "./view.js";
 
 /** The number of entries that are shown until the user asks for all. */
@@ -17,14 +18,21 @@ function since(startMs) {
 
 /** Returns a command line with a button that copies it. */
 function copyableCommand(line) {
-  // An option must not follow `--`.
-  const code = h("code", {}, line.includes(" -- ") ? line : `${line} -s ${session.about.server}`);
+  // An option must not follow `--`, which may also occur in a quoted name.
+  const end = [...line.matchAll(/'[^']*'|"(?:\\.|[^"\\])*"| -- |$/g)].find(([text]) => text === " -- " || !text).index;
+  const code = h("code", {}, line.slice(0, end) + commandLine([]).slice("corelane".length) + line.slice(end));
   function onclick({ target }) {
     getSelection().selectAllChildren(code);
     // Unlike navigator.clipboard, this also works over plain HTTP.
     if (document.execCommand("copy")) target.textContent = "Copied";
   }
   return h("div", { class: "command" }, code, h("button", { type: "button", "aria-label": `Copy ${line}`, onclick }, "Copy"));
+}
+
+/** Links to a record in the Records tab, which unlike its trace needs no right on the cluster. */
+function recordLink(id) {
+  const [, topic, partition, offset] = id.match(/^(.+)-(\d+)-(\d+)$/);
+  return h("a", { href: onwardRoute({ topic, partition, offset }) }, id);
 }
 
 function entry(row) {
@@ -36,6 +44,8 @@ function entry(row) {
     h("small", {}, since(row.since_ms)),
     h("p", {}, h("b", {}, row.summary[0].toUpperCase() + row.summary.slice(1)), row.detail && `: ${row.detail}`),
     h("p", { hidden: !row.client }, row.symptom === "no-consumers" ? "Last client: " : "Client: ", row.client),
+    h("p", { hidden: !row.record }, "First unfinished record: ", row.record ? recordLink(row.record) : ""),
+    h("p", { hidden: !row.remedy }, row.remedy),
     copyableCommand(row.command),
   );
 }
@@ -66,6 +76,16 @@ export function attentionPanel() {
   };
   return node;
 }
+
+/** The entries about the resource of the current page. `show(status)` updates them, and `show()` follows a navigation. */
+export const ownAttention = h("section", { class: "attention", hidden: true }, h("h2", {}, "Needs attention"), h("ul"));
+let latestEntries = [];
+ownAttention.show = (status) => {
+  if (status) latestEntries = status.attention ?? [];
+  const rows = latestEntries.filter((row) => `${location.hash}/`.startsWith(`${resourceRoute(row)}/`));
+  ownAttention.hidden = !rows.length;
+  patch(ownAttention.lastChild, rows.slice(0, ENTRIES_SHOWN).map(entry));
+};
 
 /** Returns a table for the `backlogs` of the status. */
 export const backlogTable = () =>

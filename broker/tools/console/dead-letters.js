@@ -3,6 +3,7 @@
 
 import { action } from "./action.js";
 import { FILTER_FIELD, command, option } from "./call.js";
+import { OTHER_GROUPS_WARNING, UNDECIDED_WARNING, redriveRecord } from "./record-actions.js";
 import { PREVIEW_BYTES_MAX, codeColumn, formatField, recordRoute, showRecord, time } from "./records.js";
 import { count, h, link, patch, route, sum, table } from "./view.js";
 
@@ -11,7 +12,6 @@ const PAGE_RECORDS = 50;
 /** How long one command searches or redrives. */
 const STEP_MS = 2000;
 const REASONS = { rejected: "Rejected", "delivery-limit": "Delivery limit", expired: "Expired", undecided: "Undecided" };
-const OTHER_GROUPS_WARNING = "Every group that reads the original topic receives the redriven records as new ones.";
 const DEAD_LETTERS = {
   title: "Dead letters",
   columns: ["reason", "deliveries"],
@@ -22,7 +22,7 @@ const PARKED = {
   title: "Parked half messages",
   columns: ["group"],
   targets: "their topic",
-  effect: "Redriven half messages are undecided, and get check-backs again.",
+  effect: UNDECIDED_WARNING,
 };
 const REDRIVE_FIELDS = [
   { name: "rate", label: "Records per second", type: "number", min: 1, value: 100, placeholder: "unlimited" },
@@ -43,7 +43,7 @@ function redriveProgress({ redriven, failed, unmatched, expired, remaining, curs
   const text = `${[`Redrove ${records(redriven)}`, ...others.filter(Boolean)].join("; ")}.`;
   return [
     cursor && h("progress", { value: done, max: done + remaining, "aria-label": "Redrive progress" }),
-    h("p", { class: !cursor && "good" }, cursor ? `${text} ${count(remaining)} remaining.` : `Done. ${text}`),
+    h("p", { class: !cursor && (redriven && !failed ? "good" : "warning") }, cursor ? `${text} ${count(remaining)} remaining.` : `Done. ${text}`),
     failed > 0 && failureTable,
   ].filter(Boolean);
 }
@@ -106,14 +106,6 @@ function redriveAll(topic, { title, targets, effect }) {
   });
 }
 
-function redriveOne({ topic, partition, offset, origin }, { effect }) {
-  return action("Redrive", `Redrive offset ${offset} of partition ${partition}`, {
-    warning: `The record is sent back to ${origin.topic}. ${effect}`,
-    args: () => command("redrive", [], option("--from", topic), "--record", `${partition}/${offset}`),
-    report: ([{ redriven }]) => (redriven ? [h("p", { class: "good" }, `Done. Redrove ${records(redriven)}.`)] : []),
-  });
-}
-
 /** Returns the panel for the records that the group gave up without a dead-letter topic. */
 function revivablePanel(group) {
   const text = h("p");
@@ -157,7 +149,7 @@ function showDeadLetter(letter) {
 }
 
 function deadLetterTable(kind, tools) {
-  const actions = ({ letter }) => [
+  const actions = ({ letter, ...preview }) => [
     h(
       "button",
       {
@@ -166,7 +158,7 @@ function deadLetterTable(kind, tools) {
       },
       "Open",
     ),
-    letter.redriven ? h("span", { class: "good" }, "Redriven") : letter.origin && redriveOne(letter, kind),
+    letter.redriven ? h("span", { class: "good" }, "Redriven") : redriveRecord(letter, letter.origin?.topic, preview),
   ];
   const content = (column) => ({
     ...column,
@@ -180,7 +172,7 @@ function deadLetterTable(kind, tools) {
     content(codeColumn("key", "null")),
     content(codeColumn("value", "tombstone")),
   ];
-  return table(kind.title, columns, { empty: `No ${kind.title.toLowerCase()}.`, tools });
+  return table(kind.title, columns, { empty: `No ${kind.title.toLowerCase()}.`, tools, narrow: ["reason", "key", "value"] });
 }
 
 const toRow = (letter) => ({

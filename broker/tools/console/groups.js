@@ -2,8 +2,9 @@
 
 import { action } from "./action.js";
 import { backlogChart } from "./attention.js";
-import { POSITION_HINT, command, option } from "./call.js";
-import { count, duration, link, route, seconds, table, tiles } from "./view.js";
+import { POSITION_HINT, command, option, runCommand } from "./call.js";
+import { PREVIEW_BYTES_MAX, formatField, onwardRoute } from "./records.js";
+import { count, duration, h, link, route, seconds, table, tiles } from "./view.js";
 
 const LAG_COLUMNS = [{ key: "lag", bar: true }, "lag_seconds"];
 
@@ -20,10 +21,30 @@ export function groups(id) {
   return { title: "Groups", parts: [list], refresh };
 }
 
+/** Returns the link to the first record that a group has not finished in a partition, and the action that skips it. */
+function nextRecord(id, { topic, partition, position, lag }) {
+  if (!(lag > 0) || position == null) return "";
+  const resetTo = (offset) => () => command("group reset", [id], option("--to", `${topic}/${partition}=${offset}`), "--yes");
+  const skip = action("Skip", `Skip offset ${position} of ${topic}-${partition}`, {
+    warning: "The group never receives this record. Stop its consumers first.",
+    args: resetTo(position + 1),
+    // The committed offset may be that of a transaction marker, or of a record that was deleted.
+    async prepare() {
+      const range = ["--partition", partition, "--from", position, "--count", 1, "--time-limit-ms", 2000];
+      const { stderr, values: [record] } = await runCommand(command("search", [topic], range));
+      if (!record?.id) return { details: h("p", { class: "warning" }, `The record cannot be shown. ${stderr}`) };
+      const value = formatField(record, "value", "Text", PREVIEW_BYTES_MAX) ?? "tombstone";
+      return { args: resetTo(record.offset + 1), details: h("p", {}, `${record.id}: `, h("code", {}, value)) };
+    },
+  });
+  return [skip, h("a", { href: onwardRoute({ topic, partition, offset: position }) }, "Show")];
+}
+
 function group(id) {
   const [summary, lag] = [tiles(), backlogChart()];
   const topic = { key: "topic", show: (row) => link("topics", row.topic) };
-  const partitions = table("Partitions", [topic, "partition", "position", "end", ...LAG_COLUMNS, "since_commit_ms", "member"], {
+  const next = { title: "Next record", show: (row) => nextRecord(id, row) };
+  const partitions = table("Partitions", [topic, "partition", "position", "end", ...LAG_COLUMNS, next, "since_commit_ms", "member"], {
     narrow: ["partition", "lag", "lag_seconds"],
   });
   const popped = table("POP consumption", ["topic", "partition", "ready", "in_flight", "blocked"], {

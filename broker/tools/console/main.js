@@ -9,6 +9,7 @@
 // `readsHealth`, and otherwise from the node, which does not name topics or settings.
 
 import { amqp } from "./amqp.js";
+import { ownAttention } from "./attention.js";
 import { backups } from "./backups.js";
 import { fetchJson, logIn, logOut, runCommand, session } from "./call.js";
 import { acls, connections, quotas } from "./clients.js";
@@ -64,9 +65,10 @@ function showPage() {
   about.textContent = [session.login?.user, session.about.server, session.about.version].filter(Boolean).join(" · ");
   searchBox.hidden = needsLogin;
   selectMenuEntry(page.menu ?? name);
+  ownAttention.show();
   main.replaceChildren(
     h("div", { class: "bar" }, heading, page.tools ?? []),
-    ...(needsLogin ? [] : [banner]),
+    ...(needsLogin ? [] : [banner, ownAttention]),
     current.errorBox,
     current.noticeBox,
     ...page.parts,

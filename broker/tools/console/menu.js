@@ -1,11 +1,14 @@
 // The grouped menu. The pages of features that the cluster does not use are listed under "More". A badge above it
 // counts the entries of the list "Needs attention".
 
+import { ownAttention } from "./attention.js";
 import { runCommand } from "./call.js";
 import { count, h } from "./view.js";
 
 /** How long the menu relies on a status before it loads another. */
 const STATUS_TTL_MS = 30_000;
+/** The same while the page shows an entry of "Needs attention", which should go soon after its symptom. */
+const OWN_ENTRY_TTL_MS = 5000;
 
 /** Each entry has a path, a title, and the features of which one must be in use, if it is optional. */
 const GROUPS = {
@@ -59,6 +62,8 @@ export const MENU_ENTRIES = Object.entries(GROUPS).flatMap(([group, entries]) =>
 
 /** Returns whether any of the features is in use, or may be. */
 export const usesAny = (...names) => !features || names.some((name) => features.includes(name));
+/** Returns whether the broker has reported that it serves none of the protocols. */
+export const isDisabled = (...names) => "features" in sessionStorage && !usesAny(...names);
 const isUnused = ({ needs }) => needs.length > 0 && !usesAny(...needs);
 
 function draw() {
@@ -85,12 +90,13 @@ export function showStatus(status) {
   const total = (status.attention?.length ?? 0) + (status.omitted ?? 0);
   [badge.hidden, badge.textContent] = [!total, `${count(total)} ${total === 1 ? "needs" : "need"} attention`];
   sessionStorage.features = JSON.stringify(features);
+  ownAttention.show(status);
   draw();
 }
 
 /** Loads the status, unless it is recent. If that fails, the menu stays as it is. */
 export async function refreshMenu() {
-  if (Date.now() < expiresAt) return;
+  if (Date.now() < expiresAt - (ownAttention.hidden ? 0 : STATUS_TTL_MS - OWN_ENTRY_TTL_MS)) return;
   expiresAt = Date.now() + STATUS_TTL_MS;
   const { values } = await runCommand(["status"]).catch(() => ({ values: [] }));
   if (values.length) showStatus(values[0]);

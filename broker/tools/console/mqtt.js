@@ -3,6 +3,7 @@
 import { action } from "./action.js";
 import { showBody } from "./amqp-messages.js";
 import { command, option, runCommand } from "./call.js";
+import { isDisabled } from "./menu.js";
 import { messageRateChart } from "./overview.js";
 import { count, duration, field, formValues, h, route, seconds, size, statusLabel, table, tiles } from "./view.js";
 
@@ -65,7 +66,7 @@ function sessions(vhost) {
   const full = { key: "percent_full", title: "Full", show: fullness };
   const backlog = ["subscriptions", "queued", "lag_seconds", "size_bytes", full, "expires_in_ms"];
   const columns = [CLIENT_ID, VHOST, "user", { key: "state", show: state }, flagColumn("persistent"), ...backlog];
-  const empty = "No sessions. To accept MQTT clients, start the broker with --enable mqtt.";
+  const empty = () => `No sessions.${isDisabled("mqtt") ? " To accept MQTT clients, start the broker with --enable mqtt." : ""}`;
   const form = selector("sessions", vhost, { label: "Client ID" }, { label: "User", placeholder: "If several have this ID" });
   const rows = table("Sessions", columns, { empty, narrow: ["state", "queued", "percent_full"] });
   const [rates, list] = [messageRateChart("mqtt"), listPage(form, rows, "session", vhost)];

@@ -3,6 +3,8 @@
 
 import { closeButton, dialog } from "./action.js";
 import { FILTER_FIELD, POSITION_HINT, command, commandLine, option } from "./call.js";
+import { inFormTerms } from "./field-labels.js";
+import { recordActions } from "./record-actions.js";
 import { count, field, h, link, route, table, formValues } from "./view.js";
 
 /** The number of matches that one press of Search or Load more adds. */
@@ -72,6 +74,10 @@ export const searchRoute = (topic, query) =>
 export const recordRoute = ({ topic, partition, offset }) =>
   searchRoute(topic, { partition: String(partition), from: String(offset), until: String(offset + 1) });
 
+/** Returns the route to a partition's records from an offset on. */
+export const onwardRoute = ({ topic, partition, offset }) =>
+  searchRoute(topic, { partition: String(partition), from: String(offset), order: OLDEST });
+
 /** Saves the exact bytes of a record's value as a file. */
 function download(record) {
   const { value, value_base64: binary } = record;
@@ -106,13 +112,14 @@ export function amqpProperties({ exchange, routing_key, redelivered, properties:
 /** Opens a dialog with a record's key, value and headers, below the optional `details`. */
 export function showRecord(record, details = "", format = "JSON") {
   const [choice, parts] = [field({ ...FORMAT_FIELD, value: format }), h("div", { class: "stack" })];
+  let headersShown = HEADERS_SHOWN_MAX;
   choice.oninput = () => {
     const isDecoded = record.amqp && choice.control.value !== "Hex";
     const headers = record.headers.filter(({ key }) => !(isDecoded && AMQP_HEADERS.includes(key)));
     const sections = [
       ["Key", record, "key"],
       ["Value", record, "value"],
-      ...headers.slice(0, HEADERS_SHOWN_MAX).map((header) => [`Header ${header.key}`, header, "value"]),
+      ...headers.slice(0, headersShown).map((header) => [`Header ${header.key}`, header, "value"]),
     ];
     parts.replaceChildren(
       ...sections.map(([title, source, name]) => {
@@ -126,6 +133,13 @@ export function showRecord(record, details = "", format = "JSON") {
       }),
     );
     if (isDecoded) parts.children[1].after(...amqpProperties(record.amqp));
+    if (headers.length <= headersShown) return;
+    const more = h("button", { type: "button" }, "Show more headers");
+    more.onclick = () => {
+      headersShown += HEADERS_SHOWN_MAX;
+      choice.oninput();
+    };
+    parts.append(h("div", { class: "bar" }, h("small", {}, `${count(headersShown)} of ${count(headers.length)} headers are shown.`), more));
   };
   dialog(
     `Record at offset ${record.offset} in partition ${record.partition}`,
@@ -162,8 +176,9 @@ function searchForm(...buttons) {
   ];
   const saved = new URLSearchParams(new URLSearchParams(`query=${location.hash.split("/")[4] ?? ""}`).get("query"));
   const controls = fields.map((spec) => field({ ...spec, value: saved.get(spec.name) }));
-  const hidden = field({ name: "hidden", label: "Include hidden records", type: "checkbox", checked: saved.has("hidden") });
-  const form = h("form", { class: "bar" }, controls, hidden, h("button", { type: "submit" }, "Search"), buttons);
+  const checkbox = (name, label) => field({ name, label, type: "checkbox", checked: saved.has(name) });
+  const [hidden, late] = [checkbox("hidden", "Include hidden records"), checkbox("include-late", "Include late records")];
+  const form = h("form", { class: "bar" }, controls, hidden, late, h("button", { type: "submit" }, "Search"), buttons);
   // A user who enters a start expects to see the records that follow it.
   form.elements.from.oninput = ({ target }) => (form.elements.order.value = target.value ? OLDEST : NEWEST);
   return form;
@@ -175,12 +190,22 @@ function searchCommand(topic, query, ...options) {
   return command(
     "search",
     [topic],
-    ...[...CONDITIONS, "until", "partition", "hidden"].map((name) => option(`--${name}`, query[name])),
+    ...[...CONDITIONS, "until", "partition", "hidden", "include-late"].map((name) => option(`--${name}`, query[name])),
     option("--from", query.following && isFiltered ? "1m" : query.from),
     query.order === OLDEST ? "--oldest-first" : "--newest-first",
     option("--committed", query.isolation === COMMITTED),
     ...options,
   );
+}
+
+/** Returns a sentence for each kind of record that a search may have missed. */
+function omissions(query, { matched, unsearched, cursor }) {
+  const isLookup = (query.key || query["msg-id"]) && !query.hidden && !query.following;
+  return [
+    unsearched > 0 &&
+      `Not searched: ${count(unsearched)} after the time range. To find any that arrived over two minutes late, select “Include late records”.`,
+    isLookup && !matched && !cursor && "To find delayed records, half messages and duplicates, select “Include hidden records”.",
+  ].filter(Boolean);
 }
 
 /** Returns a column for a key or value, which shows `placeholder` in place of null. */
@@ -218,11 +243,14 @@ const previews = (record, format) => ({
   value: record.marker ?? formatField(record, "value", format, PREVIEW_BYTES_MAX),
 });
 
-function recordTable(format) {
-  const open = { title: "Record", show: ({ record }) => openButton({ record, format }) };
+function recordTable(format, queues) {
+  const open = { title: "Record", show: (row) => [openButton({ ...row, format }), ...recordActions(row, queues())] };
   const offset = { key: "offset", show: (row) => h("a", { href: route("where", row.id), title: row.id }, String(row.offset)) };
   const state = { ...STATE_COLUMN, isRelevant: (state) => state !== "visible" };
-  return table("Records", [open, TIME_COLUMN, "partition", offset, state, ...CONTENT_COLUMNS], { empty: "No records." });
+  return table("Records", [open, TIME_COLUMN, "partition", offset, state, ...CONTENT_COLUMNS], {
+    empty: "No records.",
+    narrow: ["key", "value"],
+  });
 }
 
 export function records(name) {
@@ -230,7 +258,8 @@ export function records(name) {
   const [more, stop] = ["Load more", "Stop"].map((text) => h("button", { type: "button", hidden: true }, text));
   const [form, commandText, status] = [searchForm(follow), h("pre"), h("small", { role: "status" })];
   const format = () => form.elements.format.value;
-  const list = recordTable(format);
+  let queues = [];
+  const list = recordTable(format, () => queues);
   let [query, found, progress, isContinuing, isStopped] = [formValues(form), [], null, false, false];
 
   const draw = () => list.show(found.map((record) => ({ ...toRow(record), ...previews(record, format()) })));
@@ -239,6 +268,7 @@ export function records(name) {
     if (following) [from.value, until.value, order.value, hidden.checked] = ["", "", NEWEST, false];
     // The brokers search backward only by key or message ID.
     if (hidden.checked && !key.value && !form.elements["msg-id"].value) order.value = OLDEST;
+    list.reset();
     history.replaceState(null, "", searchRoute(name, formValues(form)));
     [query, follow.ariaPressed] = [{ ...formValues(form), following }, following];
     dispatchEvent(new Event("changed"));
@@ -256,24 +286,29 @@ export function records(name) {
   /** Runs one step of the search, and returns the number of records that it found. */
   async function step(read, wanted) {
     const limits = ["--count", wanted, "--time-limit-ms", STEP_MS];
-    const values = await read(searchCommand(name, query, limits, option("--cursor", progress.cursor)));
+    const values = await read(searchCommand(name, query, limits, option("--cursor", progress.cursor))).catch((error) => {
+      error.message = inFormTerms(error.message, form, (entered) => searchCommand(name, entered));
+      throw error;
+    });
     const summary = values.pop()?.search;
     if (!summary) throw new Error("The search did not finish. Search again, or select one partition.");
     found.push(...values);
     const [scanned, matched] = ["scanned", "matched"].map((key) => progress[key] + summary[key]);
     // A name is missing only if every step has missed it.
     const warnings = progress.warnings?.filter((warning) => summary.warnings.includes(warning)) ?? summary.warnings;
-    progress = { scanned, matched, warnings, cursor: summary.cursor, bytes: progress.bytes + JSON.stringify(values).length };
+    const unsearched = progress.unsearched ?? summary.unsearched;
+    progress = { scanned, matched, warnings, unsearched, cursor: summary.cursor, bytes: progress.bytes + JSON.stringify(values).length };
     const earlier = matched > found.length ? ` The first ${count(matched - found.length)} are no longer shown.` : "";
     const total = count(scanned + summary.remaining);
     status.replaceChildren(
       `Searched ${count(scanned)} of ${total} records and found ${count(matched)}.${earlier} ${METHODS[summary.method] ?? ""}`,
-      ...warnings.map((warning) => h("strong", { class: "warning" }, ` ${warning[0].toUpperCase()}${warning.slice(1)}`)),
+      ...[...warnings, ...omissions(query, progress)].map((warning) => h("strong", { class: "warning" }, ` ${warning[0].toUpperCase()}${warning.slice(1)}`)),
     );
     draw();
     return values.length;
   }
-  async function refresh(read) {
+  async function refresh(read, topic) {
+    queues = topic.amqp_queue == null ? [] : [{ vhost: topic.amqp_vhost, name: topic.amqp_queue }];
     if (!isContinuing) [found, progress] = [[], { scanned: 0, matched: 0, bytes: 0 }];
     if (found.length >= LOADED_RECORDS_MAX || progress.bytes >= LOADED_BYTES_MAX) [found, progress.bytes] = [[], 0];
     commandText.textContent = commandLine(searchCommand(name, query));

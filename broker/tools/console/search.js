@@ -56,8 +56,8 @@ async function find(text, signal) {
     ...(RECORD_ID.test(text) ? [{ name: text, label: "Record", href: route("where", text) }] : []),
     ...pages.map(({ title, path }) => ({ name: title, label: "Page", href: `#/${path}` })),
   ];
-  const isExact = ({ name }) => name.toLowerCase() === lowerCase;
-  results.sort((a, b) => isExact(b) - isExact(a));
+  const exactness = ({ name }) => (name === text) + (name.toLowerCase() === lowerCase);
+  results.sort((a, b) => exactness(b) - exactness(a));
   const hint = found.length > RESULTS_MAX ? "More names match. Keep typing." : results.length ? "" : "No resource has such a name.";
   // Connections can be too numerous to search at every keystroke.
   results.push({ name: `Connections that match ${text}`, label: "Search", href: route("connections", "", "", text) });

@@ -49,14 +49,17 @@ export function quantityField(name, label, setting, value) {
     ...(unlimitedValue(setting) || unit === UNLIMITED ? [UNLIMITED] : []),
   ];
   const optional = value == null && { placeholder: "broker default", required: false };
-  return { name, label, type: "number", step: "any", value: amount, units, unit, required: true, ...optional };
+  return { name, label, type: "number", step: "any", max: LONG_MAX, value: amount, units, unit, required: true, ...optional };
 }
 
 /** Returns the raw value that a `quantityField` holds, or an empty string if it is empty. */
 export function quantityValue(form, name, setting) {
   const [amount, unit] = [form[name], form[`${name}_unit`]];
   if (unit === UNLIMITED) return unlimitedValue(setting) ?? LONG_MAX;
-  return amount === "" ? "" : BigInt(Math.round(amount * unitsOf(setting)[unit])).toString();
+  // A negative value is a code, such as -1 for no limit, and has no unit.
+  if (amount === "" || amount < 0) return amount;
+  const value = Math.round(amount * unitsOf(setting)[unit]);
+  return Number.isFinite(value) ? BigInt(value).toString() : amount;
 }
 
 /**

@@ -2,6 +2,7 @@
 // `corelane search --trace`.
 
 import { command, commandLine, option, runCommand } from "./call.js";
+import { recordActions } from "./record-actions.js";
 import { CONTENT_COLUMNS, ID_COLUMN, STATE_COLUMN, TIME_COLUMN, openButton, searchRoute, toRow } from "./records.js";
 import { RECORD_ID, labeledLink } from "./resources.js";
 import { field, formValues, h, link, patch, route, table } from "./view.js";
@@ -28,12 +29,15 @@ function lookUpSection() {
     if (values[0]?.topic) return values[0].topic;
     throw new Error(values.length ? "A temporary queue cannot be searched. Select Peek on its page instead." : stderr);
   }
+  async function find(entered) {
+    const [topic, { key, message_id: id }] = [await topicOf(entered), entered];
+    // Delayed records and half messages are hidden, and not every user may search for those.
+    const probe = command("search", [topic], "--hidden", "--from", "end", "--time-limit-ms", 1000);
+    const hidden = Boolean(key || id) && (await runCommand(probe)).code === 0;
+    location.hash = searchRoute(topic, { "msg-id": id, key, hidden });
+  }
   form.onsubmit = () => {
-    const entered = formValues(form);
-    topicOf(entered).then(
-      (topic) => (location.hash = searchRoute(topic, { "msg-id": entered.message_id, key: entered.key })),
-      (error) => (errorBox.textContent = error.message),
-    );
+    find(formValues(form)).catch((error) => (errorBox.textContent = error.message));
     return false;
   };
   return h("section", {}, h("h2", {}, "Search by message ID or key"), form, errorBox);
@@ -49,7 +53,8 @@ export function where(id) {
   };
   const help = "A record ID consists of the topic, the partition and the offset. The Records tab of a topic finds it.";
   const story = h("div", { class: "stack" }, h("small", {}, help));
-  const records = table("Records", [{ title: "Record", show: openButton }, ID_COLUMN, TIME_COLUMN, STATE_COLUMN, ...CONTENT_COLUMNS]);
+  const actions = { title: "Record", show: (row) => [openButton(row), ...recordActions(row, row.queues)] };
+  const records = table("Records", [actions, ID_COLUMN, TIME_COLUMN, STATE_COLUMN, ...CONTENT_COLUMNS], { narrow: ["key", "value"] });
   const reader = ({ type, vhost, group: name }) => labeledLink({ kind: READER_KINDS[type] ?? "group", vhost, name });
   const groups = table("Groups and queues", [
     { key: "group", title: "Reader", show: reader },
@@ -68,7 +73,9 @@ export function where(id) {
     const sentences = [...report.records.map((record) => record.description), ...report.notes];
     patch(story, [h("pre", {}, commandLine(args)), ...sentences.map((sentence) => h("p", {}, sentence))]);
     [records.hidden, groups.hidden] = [false, !report.groups.length];
-    records.show(report.records.map(toRow));
+    const holders = report.groups.filter(({ type, state }) => type === "amqp" && state === "ready");
+    const queues = holders.map(({ vhost, group: name }) => ({ vhost, name }));
+    records.show(report.records.map((record) => ({ ...toRow(record), queues })));
     groups.show(report.groups);
   }
   const trace = h("section", {}, h("h2", {}, "See what became of a record"), form, story);

@@ -146,11 +146,12 @@ function cell({ key, show, bar }, row, max) {
 }
 
 /**
- * Returns a table with client-side filtering, sorting and paging. `show(rows)` replaces its rows.
+ * Returns a table with client-side filtering, sorting and paging. `show(rows)` replaces its rows, and `reset()` clears
+ * its filter and page for rows that answer another question.
  *
  * A column is either a key or `{key, title, show(row), bar}`. The key's suffix selects one of `FORMATS`. A column
  * with `isRelevant(value)` is hidden unless that holds for some row. `onfilter` lets a caller that has loaded only
- * some rows filter on the server.
+ * some rows filter on the server. `empty` is the text for a table without rows, or a function that returns it.
  *
  * On a phone, a table with `narrow` fits the screen. It shows its first column, the columns with these keys and the
  * columns without a key, such as actions, until the user asks for all.
@@ -256,7 +257,7 @@ export function table(title, columns, { empty = "No entries.", tools = [], onfil
     pageInfo.textContent = !total
       ? query
         ? `No matches${isRemote ? "" : " among the loaded rows"}.`
-        : empty
+        : (empty.call?.() ?? empty)
       : next.hidden
         ? ""
         : `${count(first + 1)} to ${count(end)} of ${count(total)}`;
@@ -273,6 +274,7 @@ export function table(title, columns, { empty = "No entries.", tools = [], onfil
     [rows, remoteTotal] = [newRows, total];
     draw();
   };
+  node.reset = () => ([filter.value, page] = ["", 0]);
   node.query = () => ({ text: filter.value, page, pageSize: PAGE_SIZE, sortKey, isDescending: direction < 0 });
   return node;
 }
