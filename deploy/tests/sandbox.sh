@@ -2,10 +2,11 @@
 #
 # Sourcing it re-executes the test in new PID, mount, network and cgroup namespaces, so that everything the
 # test creates disappears when it exits. With WITH_DEBIAN=1 it also builds $DEBIAN, a cached tar archive of
-# a minimal Debian root file system.
+# a minimal Debian root file system. DEBIAN_PACKAGES replaces the packages that it adds to the base system.
 # shellcheck shell=bash
 . "$(dirname "${BASH_SOURCE[0]}")/../program.sh"
-DEBIAN=$TARGET/deploy/bookworm-gcc.tar
+DEBIAN_PACKAGES=${DEBIAN_PACKAGES:-systemd,passwd,rpm,ca-certificates,gcc,libc6-dev,make}
+DEBIAN=$TARGET/deploy/bookworm-$(cksum <<<"$DEBIAN_PACKAGES" | cut -d ' ' -f 1).tar
 
 # Prints one line per cgroup hierarchy: its type, mount point, mount options and this process's cgroup.
 list_cgroup_hierarchies() {
@@ -43,7 +44,8 @@ if [ $$ != 1 ] || [ -z "${SANDBOX:-}" ]; then
     if [ -n "${WITH_DEBIAN:-}" ] && [ ! -e "$DEBIAN" ]; then
         need mmdebstrap
         mkdir -p "${DEBIAN%/*}"
-        unshare --mount mmdebstrap --quiet --variant=apt --include=systemd,passwd,rpm,ca-certificates,gcc,libc6-dev,make bookworm "$DEBIAN.new.tar"
+        unshare --mount mmdebstrap --quiet --variant=apt --include="$DEBIAN_PACKAGES" \
+            --dpkgopt=path-exclude=/usr/share/{javascript,locale}/\* bookworm "$DEBIAN.new.tar"
         mv "$DEBIAN.new.tar" "$DEBIAN"
     fi
     # /tmp may be a tmpfs, which the broker rejects as a data directory.

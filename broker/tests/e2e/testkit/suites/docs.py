@@ -144,6 +144,12 @@ def namespaces():
     )
 
 
+@page("production")
+def production():
+    """The guide to three production nodes, on containers with systemd. It needs root."""
+    run("./production")
+
+
 @page("queues")
 def queues():
     """The guide to queues, with its Java worker."""
