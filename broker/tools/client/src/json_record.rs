@@ -16,8 +16,8 @@ use wire_client::amqp_json::properties_to_json;
 
 use crate::schemas;
 
-/// The accepted input fields. Those after `topic` are ignored; `consume` and `search` print them.
-const FIELDS: [&str; 21] = [
+/// The accepted input fields. Those after `topic` are not part of the record; `consume` and `search` print them.
+const FIELDS: [&str; 22] = [
     "key",
     "value",
     "headers",
@@ -39,6 +39,7 @@ const FIELDS: [&str; 21] = [
     "related_offset",
     "half_group",
     "marker",
+    "trace",
 ];
 
 /// The number of characters of a key or value that a table shows.
@@ -59,6 +60,24 @@ pub struct JsonRecord {
     pub headers: Vec<(String, Option<Vec<u8>>)>,
     /// The timestamp in milliseconds since the epoch, if one is given.
     pub timestamp: Option<i64>,
+}
+
+/// A line in the output of `consume --json` or `search --json`.
+pub enum Line {
+    /// A record, and where it was read.
+    Record(JsonRecord, Source),
+    /// The summary that ends the output of a search.
+    SearchSummary(Value),
+}
+
+/// What a line says about the place of its record. A field that is missing or invalid is `None`.
+pub struct Source {
+    /// The partition index.
+    pub partition: Option<i32>,
+    /// The offset.
+    pub offset: Option<i64>,
+    /// The state that a search has reported, such as `visible`.
+    pub state: Option<String>,
 }
 
 /// Returns the JSON object of a fetched record.
@@ -117,8 +136,32 @@ pub fn with_bytes(mut object: Value, name: &str, bytes: Option<&[u8]>) -> Value 
 
 /// Parses one line of JSON. The error says what is wrong with it.
 pub fn parse(line: &[u8]) -> Result<JsonRecord, String> {
-    let fields: Fields =
-        serde_json::from_slice(line).map_err(|error| format!("not a JSON object: {error}"))?;
+    record_of(&parse_fields(line)?)
+}
+
+/// Like [`parse`], for any line that `consume` or `search` prints.
+pub fn parse_line(line: &[u8]) -> Result<Line, String> {
+    let fields = parse_fields(line)?;
+    let text = |name: &str| fields.get(name).map_or("", |raw| raw.get());
+    if fields.len() == 1
+        && let Ok(summary) = serde_json::from_str::<Value>(text("search"))
+        && summary["matched"].is_u64()
+    {
+        return Ok(Line::SearchSummary(summary));
+    }
+    let source = Source {
+        partition: text("partition").parse().ok(),
+        offset: text("offset").parse().ok(),
+        state: fields.get("state").and_then(|raw| serde_json::from_str(raw.get()).ok()),
+    };
+    Ok(Line::Record(record_of(&fields)?, source))
+}
+
+fn parse_fields(line: &[u8]) -> Result<Fields<'_>, String> {
+    serde_json::from_slice(line).map_err(|error| format!("not a JSON object: {error}"))
+}
+
+fn record_of(fields: &Fields) -> Result<JsonRecord, String> {
     if let Some(other) = fields.keys().find(|name| !FIELDS.contains(&name.as_str())) {
         return Err(format!("unknown field {other:?}; expected key, value, headers or timestamp"));
     }
@@ -134,8 +177,8 @@ pub fn parse(line: &[u8]) -> Result<JsonRecord, String> {
     });
     Ok(JsonRecord {
         topic: fields.get("topic").copied().and_then(value_bytes),
-        key: field_bytes(&fields, "key")?,
-        value: field_bytes(&fields, "value")?,
+        key: field_bytes(fields, "key")?,
+        value: field_bytes(fields, "value")?,
         headers: parse_headers(fields.get("headers").map_or("[]", |raw| raw.get()))
             .ok_or("headers must be an object, or an array of objects with key and value")?,
         timestamp: timestamp.transpose()?,

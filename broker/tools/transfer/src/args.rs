@@ -46,27 +46,35 @@ pub enum Acknowledgement {
   corelane produce orders --key-separator : < pairs.txt      parse lines such as customer-7:{\"total\":12}
   corelane produce scans --whole --header type=pdf *.pdf     send each file as one record
   echo remind | corelane produce orders --delay 30m          deliver the record in half an hour
-  corelane consume a --exit --committed --json | corelane produce b --json-lines
+  corelane consume a --exit --committed --json | corelane produce b --json-lines --keep-partitions
 
 The options --delay, --at, --delay-level and --half require delay.enable=true on the topic.
 With them, the command prints the ID of each record as TOPIC-PARTITION-OFFSET.")]
+#[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub struct ProduceArgs {
     /// Topic name; the topic is created if the broker allows automatic creation
     pub topic: String,
+    /// Fail if the topic does not exist, instead of creating it
+    #[arg(long)]
+    pub no_create: bool,
     /// Files to read instead of standard input
     #[arg(value_name = "FILE")]
     pub files: Vec<PathBuf>,
     /// Parse each line as a JSON object with value and optional key, headers and timestamp, as printed by
-    /// consume --json
+    /// consume --json and search --json
     #[arg(long, conflicts_with_all = ["key_separator", "whole", "key"])]
     pub json_lines: bool,
+    /// Send each record to the partition that its line of JSON names; the topic must exist
+    #[arg(long, requires = "json_lines", conflicts_with_all = ["partition", "key_separator", "whole", "key"])]
+    pub keep_partitions: bool,
     /// Use this key for all records
     #[arg(long, short, group = "keyed")]
     pub key: Option<String>,
     /// Split each line into key and value at this separator
     #[arg(long, short = 'K', value_name = "TEXT", group = "keyed")]
     pub key_separator: Option<String>,
-    /// Send empty values as null (tombstones), which delete their key in a compacted topic
+    /// Send empty values as null (tombstones), which delete their key in a compacted topic; there they go to each
+    /// partition that has the key
     #[arg(long, short = 'Z', alias = "tombstone", requires = "keyed")]
     pub tombstones: bool,
     /// Send all of standard input, or each file, as a single record
@@ -133,10 +141,12 @@ Examples:
   corelane consume orders                          print all records, then wait for new ones
   corelane consume orders --from end               print only new records
   corelane consume orders --from 2h                print the last two hours, then wait for new records
+  corelane consume orders --from 2h --until 1h     print one hour, then exit
   corelane consume orders --exit                   print all records, then exit
   corelane consume orders --group billing          join a group and resume from its committed offsets
   corelane consume orders --share-group workers    take records from a queue, and accept each once it is printed
   corelane consume orders --count 10 --format '%p/%o %k = %v\\n'")]
+#[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub struct ConsumeArgs {
     /// Topic names; --group takes only one
     #[arg(required = true)]
@@ -151,6 +161,12 @@ pub struct ConsumeArgs {
         allow_hyphen_values = true
     )]
     pub from: String,
+    /// Exit before this offset or time, or at the current end if that comes first
+    #[arg(long, value_name = "POSITION", allow_hyphen_values = true, conflicts_with_all = ["group", "share_group"])]
+    pub until: Option<String>,
+    /// With a time in --until, read to the end of each partition, for records that arrived over two minutes late
+    #[arg(long, requires = "until")]
+    pub include_late: bool,
     /// Same as --from beginning, for compatibility with kafka-console-consumer
     #[arg(long, hide = true, conflicts_with = "from")]
     pub from_beginning: bool,

@@ -17,7 +17,7 @@ use broker_client::cluster::{Cluster, IfMissing};
 use broker_client::error::CliError;
 use broker_client::fetch::{self, Fetch, PARTITION_BYTES};
 use broker_client::output::{self, note};
-use broker_client::position::{Position, partitions};
+use broker_client::position::{Position, now_ms, partitions};
 use broker_client::record_filter::NameCheck;
 use broker_client::retry::{RETRY_TIMEOUT, RetryState};
 use broker_client::{interrupt, json_record, record_filter, schemas};
@@ -27,8 +27,9 @@ use wire::kafka::ErrorCode;
 use wire::kafka::fetch::PartitionData;
 use wire::kafka::metadata::MetadataResponseTopic;
 
-use crate::args::ConsumeArgs;
+use crate::args::{ConsumeArgs, SearchArgs};
 use crate::format::Format;
+use crate::search::{Bounds, note_unsearched};
 
 /// How long one round of fetches waits for new records, in total.
 pub(crate) const FETCH_WAIT: Duration = Duration::from_millis(500);
@@ -47,6 +48,11 @@ pub fn run(args: &ConsumeArgs) -> Result<(), CliError> {
         Some(from) => (Position::parse(from)?, true),
         None => (Position::parse(&args.from)?, args.exit),
     };
+    let until = args.until.as_deref().map(Position::parse).transpose()?;
+    if matches!(until, Some(Position::Time(ms)) if ms > now_ms()) {
+        note("--until is in the future, so the range may get more records after this command has ended");
+    }
+    let exit = exit || until.is_some();
     if args.group.is_some() && args.topics.len() > 1 {
         return Err(CliError::Usage("--group takes only one topic; run one command per topic".to_owned()));
     }
@@ -71,7 +77,7 @@ pub fn run(args: &ConsumeArgs) -> Result<(), CliError> {
             cluster,
             topic,
             positions: BTreeMap::new(),
-            printer: Printer { format, topic: name.clone(), remaining, key, filter, names },
+            printer: Printer { format, topic: name.clone(), remaining, key, filter, names, bounds: None },
             retry_limit,
             only_committed: args.committed || args.isolation_level.as_deref() == Some("read_committed"),
             failing: BTreeMap::new(),
@@ -80,17 +86,10 @@ pub fn run(args: &ConsumeArgs) -> Result<(), CliError> {
             return group_member::run(fetcher, group, from, exit);
         }
         let partitions = partitions(&fetcher.topic, args.partition)?;
-        fetcher.positions =
-            fetcher.retry_lookup(|cluster, topic| from.resolve(cluster, topic, &partitions))?;
-        for warning in from.warnings(&fetcher.positions) {
-            note(&warning);
-        }
-        let ends = exit
-            .then(|| {
-                fetcher.retry_lookup(|cluster, topic| Position::End.resolve(cluster, topic, &partitions))
-            })
-            .transpose()?
-            .map(Vec::from_iter);
+        let ends = match &args.until {
+            Some(until) => Some(fetcher.seek_range(args, until)?),
+            None => fetcher.seek(from, exit, &partitions)?,
+        };
         fetchers.push((fetcher, ends, RetryState::new(retry_limit)));
     }
     let started = Instant::now();
@@ -153,6 +152,8 @@ pub(crate) struct Printer {
     /// If set, only records that match are printed.
     filter: Option<Filter>,
     names: NameCheck,
+    /// If set, only records within this range are printed.
+    bounds: Option<Bounds>,
 }
 
 impl Printer {
@@ -180,6 +181,9 @@ impl Printer {
                 if self.is_done() {
                     out.flush()?;
                     return Ok(next);
+                }
+                if self.bounds.as_ref().is_some_and(|bounds| !bounds.includes(partition, &record)) {
+                    continue;
                 }
                 let shown = schemas::decoded(&self.topic, partition, &record)?;
                 self.names.observe(&shown, None);
@@ -235,6 +239,39 @@ struct FailingPartition {
 }
 
 impl Fetcher {
+    /// Moves to `from`. With `exit`, returns the current end offset of each partition.
+    fn seek(
+        &mut self,
+        from: Position,
+        exit: bool,
+        partitions: &[i32],
+    ) -> Result<Option<Vec<(i32, i64)>>, CliError> {
+        self.positions = self.retry_lookup(|cluster, topic| from.resolve(cluster, topic, partitions))?;
+        for warning in from.warnings(&self.positions) {
+            note(&warning);
+        }
+        let ends = exit
+            .then(|| self.retry_lookup(|cluster, topic| Position::End.resolve(cluster, topic, partitions)));
+        Ok(ends.transpose()?.map(Vec::from_iter))
+    }
+
+    /// Restricts the output to the range that a search up to `until` would cover. Returns the offsets at which to stop.
+    fn seek_range(&mut self, args: &ConsumeArgs, until: &str) -> Result<Vec<(i32, i64)>, CliError> {
+        let range = SearchArgs {
+            from: args.from.clone(),
+            until: until.to_owned(),
+            include_late: args.include_late,
+            partition: args.partition,
+            ..SearchArgs::default()
+        };
+        let bounds = self.retry_lookup(|cluster, topic| Bounds::resolve(&range, cluster, topic))?;
+        note_unsearched(bounds.unsearched);
+        self.positions = bounds.ranges.iter().map(|(partition, range)| (*partition, range.start)).collect();
+        let ends = bounds.ranges.iter().map(|(partition, range)| (*partition, range.end)).collect();
+        self.printer.bounds = Some(bounds);
+        Ok(ends)
+    }
+
     /// Returns whether every consumed partition has reached its offset in `ends`.
     pub(crate) fn reached(&self, ends: &[(i32, i64)]) -> bool {
         let end =

@@ -10,15 +10,19 @@
 //! The command reports how many records it sent, also after an error or Ctrl-C. It also prints the ID of each
 //! delayed record and half message, which is needed to cancel or decide it.
 
+mod copies;
 mod input;
 mod reserved_headers;
+mod tombstones;
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, Write as _};
 use std::ops::Range;
+use std::path::Path;
 
 use broker_client::cluster::{Cluster, IfMissing};
 use broker_client::error::{CliError, is_retriable};
+use broker_client::json_record::Line;
 use broker_client::output::{self, note, pluralize};
 use broker_client::position::{now_ms, partitions};
 use broker_client::producing::{self, Idempotence, VERSION_WITH_NAMES};
@@ -33,7 +37,9 @@ use wire::kafka::metadata::MetadataResponseTopic;
 use wire::kafka::partitioner::partition_of;
 use wire::kafka::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 
+use self::copies::CopyWarnings;
 use self::input::{Lines, ReadAhead};
+use self::tombstones::PendingTombstones;
 use crate::args::{Acks, ProduceArgs};
 
 /// Size at which a batch is flushed. It is below the brokers' default `message.max.bytes`.
@@ -69,7 +75,7 @@ pub fn run(args: &ProduceArgs) -> Result<(), CliError> {
     if args.hides_records() {
         reserved_headers::check_delay_enabled(&mut cluster, args)?;
     }
-    let topic = cluster.topic(&args.topic, IfMissing::Create)?;
+    let topic = cluster.topic(&args.topic, if_missing(args))?;
     let idempotence = match args.acks {
         Acks::All => Idempotence::init(&mut cluster)?,
         Acks::Leader | Acks::None => None,
@@ -83,6 +89,8 @@ pub fn run(args: &ProduceArgs) -> Result<(), CliError> {
         idempotence,
         batches: BTreeMap::new(),
         rotation: 0,
+        tombstones: PendingTombstones::default(),
+        warnings: CopyWarnings::default(),
         stats: ProduceStats::default(),
     };
     partitions(&producer.topic, args.partition)?;
@@ -97,6 +105,11 @@ pub fn run(args: &ProduceArgs) -> Result<(), CliError> {
         let _ = writeln!(std::io::stderr(), "{}", count.summary(&args.topic));
     }
     outcome
+}
+
+fn if_missing(args: &ProduceArgs) -> IfMissing {
+    // An automatically created topic would not have the partitions of the input.
+    if args.no_create || args.keep_partitions { IfMissing::Fail } else { IfMissing::Create }
 }
 
 /// Parses a `--header` argument of the form `name=value`, or rpk's `name:value`.
@@ -144,6 +157,8 @@ struct Producer<'a> {
     batches: BTreeMap<i32, BatchBuilder>,
     /// Selects the partition for records without a key. It advances with each batch that is sent.
     rotation: usize,
+    tombstones: PendingTombstones,
+    warnings: CopyWarnings,
     stats: ProduceStats,
 }
 
@@ -156,14 +171,35 @@ impl Producer<'_> {
         } else if !self.args.whole {
             note("enter one record per line; press Ctrl-D to finish");
         }
-        let may_be_text = !self.args.whole;
         if files.is_empty() {
-            return self.send_lines(Lines::spawn(std::io::stdin(), "standard input".to_owned(), may_be_text));
+            return self.send_lines(Lines::spawn(
+                std::io::stdin(),
+                "standard input".to_owned(),
+                !self.args.whole,
+            ));
         }
-        files.iter().try_for_each(|file| {
-            let source = std::fs::File::open(file).map_err(CliError::for_file(file))?;
-            self.send_lines(Lines::spawn(source, file.display().to_string(), may_be_text))
-        })
+        if self.args.keep_partitions {
+            // A pipe can be read only once.
+            files.iter().filter(|file| file.is_file()).try_for_each(|file| self.validate(file))?;
+        }
+        files.iter().try_for_each(|file| self.send_lines(self.open(file)?))
+    }
+
+    fn open(&self, file: &Path) -> Result<Lines<ReadAhead>, CliError> {
+        let source = std::fs::File::open(file).map_err(CliError::for_file(file))?;
+        Ok(Lines::spawn(source, file.display().to_string(), !self.args.whole))
+    }
+
+    /// Checks every line of a file, so that an invalid one does not leave half a copy.
+    fn validate(&self, file: &Path) -> Result<(), CliError> {
+        let (mut lines, mut line, mut number) = (self.open(file)?, Vec::new(), 0_u64);
+        while lines.next(&mut line)? {
+            number += 1;
+            self.parse_json(&line).map_err(|reason| {
+                CliError::Usage(format!("{}, line {number}: {reason}; no records were sent", file.display()))
+            })?;
+        }
+        interrupt::check()
     }
 
     fn send_lines(&mut self, mut lines: Lines<ReadAhead>) -> Result<(), CliError> {
@@ -180,7 +216,10 @@ impl Producer<'_> {
                 }
                 // With `--msg-id`, nothing is sent until the record is known to be the only one.
                 if !lines.has_line() && self.args.msg_id.is_none() {
-                    self.flush()?;
+                    self.send_batches()?;
+                    if !self.tombstones.is_empty() && lines.is_idle()? {
+                        self.flush()?;
+                    }
                 }
             }
         }
@@ -209,30 +248,56 @@ impl Producer<'_> {
         self.add(Some(key), (!is_tombstone).then_some(value))
     }
 
+    /// Parses a line of JSON, or returns `None` for a blank one. The error says what is wrong with it.
+    fn parse_json(&self, line: &[u8]) -> Result<Option<Line>, String> {
+        if line.trim_ascii().is_empty() {
+            return Ok(None);
+        }
+        let (line, count) = (json_record::parse_line(line)?, self.topic.partitions.len() as i32);
+        match &line {
+            Line::Record(_, source) if self.args.keep_partitions => match source.partition {
+                Some(partition) if partition >= count => Err(format!(
+                    "{} has no partition {partition}; give it as many partitions as the source has",
+                    self.args.topic
+                )),
+                Some(0..) => Ok(Some(line)),
+                _ => Err("--keep-partitions needs a partition field with a number from 0".to_owned()),
+            },
+            _ => Ok(Some(line)),
+        }
+    }
+
     /// Adds a record from a line of JSON. On an invalid line, it flushes the preceding records and fails.
     fn add_json(&mut self, line: &[u8], number: u64) -> Result<(), CliError> {
-        let line = match json_record::parse(line) {
-            Ok(line) => line,
-            Err(_) if line.trim_ascii().is_empty() => return Ok(()),
+        let (line, source) = match self.parse_json(line) {
+            Ok(Some(Line::Record(line, source))) => (line, source),
+            Ok(Some(Line::SearchSummary(summary))) => {
+                copies::check_search(&summary);
+                return Ok(());
+            }
+            Ok(None) => return Ok(()),
             Err(reason) => return self.flush().and(Err(CliError::Usage(format!("line {number}: {reason}")))),
         };
+        let (key, count) = (line.key.as_deref(), self.topic.partitions.len());
+        let chosen = self.args.partition.or(source.partition.filter(|_| self.args.keep_partitions));
+        let hashed = key.filter(|_| chosen.is_none()).map(|key| partition_of(key, count) as i32);
+        self.warnings.check(number, &source, hashed);
         let record_headers = line.headers.iter().map(|(name, value)| (name.as_str(), value.as_deref()));
         let headers: Vec<_> = record_headers.chain(self.headers.iter().copied()).collect();
         let timestamp = line.timestamp.unwrap_or_else(now_ms);
-        self.push(&NewRecord {
-            timestamp,
-            key: line.key.as_deref(),
-            value: line.value.as_deref(),
-            headers: &headers,
-        })
+        // A copied tombstone follows the copied values of its key.
+        let partition = chosen.or(hashed.filter(|_| source.partition.is_some()));
+        self.push(&NewRecord { timestamp, key, value: line.value.as_deref(), headers: &headers }, partition)
     }
 
     fn add(&mut self, key: Option<&[u8]>, value: Option<&[u8]>) -> Result<(), CliError> {
-        self.push(&NewRecord { timestamp: now_ms(), key, value, headers: self.headers })
+        self.push(&NewRecord { timestamp: now_ms(), key, value, headers: self.headers }, self.args.partition)
     }
 
-    fn push(&mut self, record: &NewRecord<'_>) -> Result<(), CliError> {
-        if self.args.msg_id.is_some() && (self.stats.sent > 0 || !self.batches.is_empty()) {
+    /// Adds a record to the `chosen` partition, or else selects its partitions.
+    fn push(&mut self, record: &NewRecord<'_>, chosen: Option<i32>) -> Result<(), CliError> {
+        let is_first = self.stats.sent == 0 && self.batches.is_empty() && self.tombstones.is_empty();
+        if self.args.msg_id.is_some() && !is_first {
             return Err(CliError::Usage(ONE_RECORD_PER_MESSAGE_ID.to_owned()));
         }
         let count = self.topic.partitions.len();
@@ -242,9 +307,22 @@ impl Producer<'_> {
         {
             return self.flush().and(Err(error));
         }
-        let partition = self.args.partition.unwrap_or_else(|| {
+        let partition = chosen.unwrap_or_else(|| {
             record.key.map_or(self.rotation % count, |key| partition_of(key, count)) as i32
         });
+        if let Some(key) = record.key {
+            let needs_search = record.value.is_none() && chosen.is_none() && count > 1;
+            if needs_search && self.tombstones.applies_to(&mut self.cluster, &self.args.topic) {
+                // The search may miss this command's own values unless they are committed.
+                self.tombstones.add(key, record, (self.args.acks != Acks::All).then_some(partition));
+                return if self.tombstones.is_full() { self.flush() } else { Ok(()) };
+            }
+            self.tombstones.overwrite(key, partition);
+        }
+        self.push_to(partition, record)
+    }
+
+    fn push_to(&mut self, partition: i32, record: &NewRecord<'_>) -> Result<(), CliError> {
         let batch = self.batches.entry(partition).or_insert_with(|| {
             let batch = BatchBuilder::new(self.codec);
             match &self.idempotence {
@@ -253,10 +331,26 @@ impl Producer<'_> {
             }
         });
         batch.push(record);
-        if batch.size() >= BATCH_BYTES { self.flush() } else { Ok(()) }
+        if batch.size() >= BATCH_BYTES { self.send_batches() } else { Ok(()) }
     }
 
+    /// Sends all records, including the tombstones that wait for a search.
     fn flush(&mut self) -> Result<(), CliError> {
+        self.send_batches()?;
+        if self.tombstones.is_empty() {
+            return Ok(());
+        }
+        for (key, tombstone) in self.tombstones.locate(&self.args.topic, self.topic.partitions.len())? {
+            let headers: Vec<_> =
+                tombstone.headers.iter().map(|(name, value)| (name.as_str(), value.as_deref())).collect();
+            let record =
+                NewRecord { timestamp: tombstone.timestamp, key: Some(&key), value: None, headers: &headers };
+            tombstone.partitions.iter().try_for_each(|partition| self.push_to(*partition, &record))?;
+        }
+        self.send_batches()
+    }
+
+    fn send_batches(&mut self) -> Result<(), CliError> {
         for (partition, batch) in std::mem::take(&mut self.batches) {
             let count = batch.record_count() as usize;
             let records = batch.build().map_err(|error| CliError::Protocol(error.to_string()))?;
@@ -316,7 +410,7 @@ impl Producer<'_> {
     /// Refreshes the topic's metadata. With idempotence, it keeps retrying while the broker is unreachable.
     fn refresh_metadata(&mut self, retry: &mut RetryState) -> Result<(), CliError> {
         loop {
-            match self.cluster.topic(&self.args.topic, IfMissing::Create) {
+            match self.cluster.topic(&self.args.topic, if_missing(self.args)) {
                 Ok(topic) => {
                     self.topic = topic;
                     return Ok(());

@@ -31,11 +31,13 @@ use wire::kafka::fetch::PartitionData;
 use wire::kafka::metadata::MetadataResponseTopic;
 use wire::kafka::record::Record;
 
-use self::bounds::{Bounds, count_offsets};
+pub(crate) use self::bounds::Bounds;
+use self::bounds::count_offsets;
 pub use self::bounds::{Ranges, format_cursor, parse_cursor};
 use self::filter::Filter;
 use self::found::FoundRecord;
 use self::lookup::Lookup;
+pub(crate) use self::printing::note_unsearched;
 pub use self::printing::run;
 use self::scan::{Entry, Order, Scan};
 use crate::args::SearchArgs;

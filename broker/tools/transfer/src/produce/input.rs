@@ -30,6 +30,11 @@ impl Lines<ReadAhead> {
         let decoder = may_be_text.then(StreamDecoder::default);
         Self(BufReader::with_capacity(CHUNK_BYTES, ReadAhead::spawn(source, name, decoder)))
     }
+
+    /// Returns whether the input has paused, which takes a moment to find out.
+    pub(crate) fn is_idle(&mut self) -> Result<bool, CliError> {
+        Ok(!self.has_line() && self.0.get_mut().receive()? == Supply::Paused)
+    }
 }
 
 impl<R: Read> Lines<R> {
@@ -76,6 +81,14 @@ pub(crate) struct ReadAhead {
     consumed: usize,
 }
 
+/// The state of the input after a short wait.
+#[derive(PartialEq, Eq)]
+enum Supply {
+    Available,
+    Paused,
+    Ended,
+}
+
 impl ReadAhead {
     fn spawn(
         mut source: impl Read + Send + 'static,
@@ -104,20 +117,26 @@ impl ReadAhead {
         });
         Self { chunks, chunk: Vec::new(), consumed: 0 }
     }
+
+    /// Waits briefly for the next chunk, if the current one has been consumed.
+    fn receive(&mut self) -> io::Result<Supply> {
+        while self.consumed == self.chunk.len() {
+            if interrupt::is_interrupted() {
+                return Ok(Supply::Ended);
+            }
+            match self.chunks.recv_timeout(INTERRUPT_POLL_INTERVAL) {
+                Ok(chunk) => (self.chunk, self.consumed) = (chunk?, 0),
+                Err(RecvTimeoutError::Timeout) => return Ok(Supply::Paused),
+                Err(RecvTimeoutError::Disconnected) => return Ok(Supply::Ended),
+            }
+        }
+        Ok(Supply::Available)
+    }
 }
 
 impl Read for ReadAhead {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.consumed == self.chunk.len() {
-            if interrupt::is_interrupted() {
-                return Ok(0);
-            }
-            match self.chunks.recv_timeout(INTERRUPT_POLL_INTERVAL) {
-                Ok(chunk) => (self.chunk, self.consumed) = (chunk?, 0),
-                Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => return Ok(0),
-            }
-        }
+        while self.receive()? == Supply::Paused {}
         let length = buffer.len().min(self.chunk.len() - self.consumed);
         buffer[..length].copy_from_slice(&self.chunk[self.consumed..self.consumed + length]);
         self.consumed += length;

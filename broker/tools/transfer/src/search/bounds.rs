@@ -1,4 +1,4 @@
-//! The offsets and timestamps that a search covers, and their form as a cursor.
+//! The offsets and timestamps that a search or `consume --until` covers, and their form as a cursor.
 //!
 //! A cursor such as `0:15-900,2:7-880` lists the offsets that remain in each partition. In a search by time it ends with
 //! `@FROM-UNTIL`, so that a relative time such as `2h` does not move between pages.
@@ -10,6 +10,7 @@ use broker_client::cluster::Cluster;
 use broker_client::error::CliError;
 use broker_client::position::{Position, partition_of, partitions};
 use wire::kafka::metadata::MetadataResponseTopic;
+use wire::kafka::record::Record;
 
 use crate::args::SearchArgs;
 
@@ -21,19 +22,20 @@ const DISORDER_MS_MAX: i64 = 120_000;
 pub type Ranges = BTreeMap<i32, Range<i64>>;
 
 /// The part of a topic that a search covers.
-pub(super) struct Bounds {
-    pub(super) ranges: Ranges,
+#[derive(Debug)]
+pub(crate) struct Bounds {
+    pub(crate) ranges: Ranges,
     /// The lowest timestamp.
     pub(super) from_ms: Option<i64>,
     /// The first timestamp that is too late.
     pub(super) until_ms: Option<i64>,
     /// The number of offsets after `ranges`, among which a late record may have a timestamp before `until_ms`.
-    pub(super) unsearched: i64,
+    pub(crate) unsearched: i64,
 }
 
 impl Bounds {
     /// Resolves the options that bound a search. The leaders' time indexes turn times into offsets.
-    pub(super) fn resolve(
+    pub(crate) fn resolve(
         args: &SearchArgs,
         cluster: &mut Cluster,
         topic: &MetadataResponseTopic,
@@ -61,6 +63,11 @@ impl Bounds {
             [from, until].map(|it| if args.id.is_some() { it } else { it.or_timestamp(&log_ends) });
         let time_ms = |position| if let Position::Time(ms) = position { Some(ms) } else { None };
         let (from_ms, until_ms) = (time_ms(from), time_ms(until));
+        if from_ms.zip(until_ms).is_some_and(|(from, until)| until < from) {
+            return Err(CliError::Usage(
+                "--until is earlier than --from; a time such as 2h counts back from now".to_owned(),
+            ));
+        }
         let until = match until {
             Position::Time(_) if args.include_late => Position::End,
             Position::Time(ms) => Position::Time(ms.saturating_add(DISORDER_MS_MAX)),
@@ -80,6 +87,12 @@ impl Bounds {
 
     pub(super) fn has_times(&self) -> bool {
         self.from_ms.is_some() || self.until_ms.is_some()
+    }
+
+    /// Returns whether both the offset and the timestamp of a record are within the bounds.
+    pub(crate) fn includes(&self, partition: i32, record: &Record) -> bool {
+        self.ranges.get(&partition).is_some_and(|range| range.contains(&record.offset))
+            && self.includes_time(record.timestamp)
     }
 
     pub(super) fn includes_time(&self, timestamp_ms: i64) -> bool {

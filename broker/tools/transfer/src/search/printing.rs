@@ -88,13 +88,7 @@ impl Summary {
         for warning in warnings {
             note(warning);
         }
-        if *unsearched > 0 {
-            note(&format!(
-                "did not search {} after the time range; to find any that arrived over two minutes late, add \
-                 --include-late",
-                pluralize(*unsearched as usize, "record")
-            ));
-        }
+        note_unsearched(*unsearched);
         let is_lookup = matches!(method, Method::Id | Method::KeyIndex | Method::BrokerScan);
         if is_lookup && *matched == 0 && cursor.is_none() && !args.hidden {
             note("add --hidden to include delayed records, half messages and duplicates");
@@ -103,6 +97,17 @@ impl Summary {
             note("index.keys=true on the topic makes this search fast");
         }
         Ok(())
+    }
+}
+
+/// Says that a time range may be incomplete, if `count` later records were left out.
+pub(crate) fn note_unsearched(count: i64) {
+    if count > 0 {
+        note(&format!(
+            "did not search {} after the time range; to find any that arrived over two minutes late, add \
+             --include-late",
+            pluralize(count as usize, "record")
+        ));
     }
 }
 
