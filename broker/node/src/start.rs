@@ -157,11 +157,13 @@ impl Broker {
         match holder {
             Some(holder) => {
                 let dir = config.data_dir().display();
-                warnings.push(format!("{dir} is in use by {holder}; stop it before starting this broker"));
+                warnings.push(format!(
+                    "{dir} is in use by {holder}, which can keep running; its log files and whether the ports are \
+                     free were not checked"
+                ));
             }
             None if !taken.is_empty() => warnings.push(format!(
-                "another process is listening on {}; stop it before starting this broker, or choose \
-                 another address",
+                "another process is listening on {}; unless this broker is to replace it, choose another address",
                 taken.join(" and ")
             )),
             None => {}
