@@ -22,7 +22,7 @@ pub(super) fn describe_changes(image: &MetadataImage, records: &[Record]) -> Vec
 /// Returns whether a record changes passwords or permissions, which take effect even without an authorizer.
 pub(super) fn changes_access(record: &Record) -> bool {
     match record {
-        Record::User(_) => true,
+        Record::User(_) | Record::OldPassword(_) => true,
         Record::Access(record) => !matches!(**record, AccessRecord::Owner { .. }),
         Record::Messaging(record) => matches!(
             **record,
@@ -47,6 +47,10 @@ fn describe_record(image: &MetadataImage, record: &Record) -> Option<String> {
         Record::Acl(acl) => format!("created ACL: {acl}"),
         Record::RemoveAcl(acl) => format!("deleted ACL: {acl}"),
         Record::User(user) => format!("{} a password of user {}", verb(user.credential.is_some()), user.name),
+        Record::OldPassword(user) => {
+            let verb = if user.credential.is_some() { "kept" } else { "discarded" };
+            format!("{verb} the old password of user {}", user.name)
+        }
         Record::Messaging(record) => format!("{record:?}"),
         Record::Access(record) => describe_access(record),
         Record::Backup(state) => state.describe_request()?,
@@ -55,6 +59,9 @@ fn describe_record(image: &MetadataImage, record: &Record) -> Option<String> {
         Record::RemoveTopic { topic } => format!("deleted topic {}", topic_name(topic)?),
         Record::Partition { topic, .. } | Record::Reassignment { topic, .. } => {
             format!("changed partitions of topic {}", topic_name(topic)?)
+        }
+        Record::WantedReplicas { topic, count: count @ 1.. } => {
+            format!("set the replication factor of topic {} to {count}", topic_name(topic)?)
         }
         Record::TopicConfig { topic, name, value } => {
             format!("{} {name} of topic {}", verb(value.is_some()), topic_name(topic)?)

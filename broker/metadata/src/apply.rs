@@ -319,6 +319,12 @@ impl<'a> ImageBuilder<'a> {
             Record::Roles { node, roles } => self.set_roles(NodeId(*node), *roles)?,
             Record::Link(link) => self.image.links.apply(link),
             Record::User(user) => self.apply_user(user)?,
+            Record::OldPassword(user) => {
+                self.image
+                    .users
+                    .apply_old(user)
+                    .ok_or_else(|| inconsistent("old password without a current one"))?;
+            }
             Record::Access(record) => self.image.apply_access(record).map_err(InconsistentMetadata)?,
             Record::Acl(acl) => self.image.acls.add(acl).map_err(inconsistent)?,
             Record::RemoveAcl(acl) => self.image.acls.remove(acl).map_err(inconsistent)?,

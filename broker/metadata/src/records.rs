@@ -241,6 +241,8 @@ pub enum Record {
         /// The hash of the user's name.
         user: u32,
     },
+    /// Sets or removes the [old credential](crate::users::Passwords::old) of a user.
+    OldPassword(Box<user::UserRecord>),
 }
 
 impl Record {
@@ -285,7 +287,7 @@ impl Record {
             Self::Link(link) => link.bytes(),
             Self::Loss(record) => record.text_bytes(),
             Self::Access(record) => record.text_bytes(),
-            Self::User(user) => user.bytes(),
+            Self::User(user) | Self::OldPassword(user) => user.bytes(),
             Self::Acl(acl) | Self::RemoveAcl(acl) => acl.text_bytes(),
             Self::Registration(registration) => registration.address.len(),
             Self::Local(record) => record.bytes(),

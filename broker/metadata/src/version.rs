@@ -82,6 +82,30 @@ pub const RETENTION_QUERIES: Gate =
 pub const ATOMIC_COMMITS: Gate =
     Gate { version: 28, feature: "Committing atomically", is_used_by: |_| false };
 
+/// The record of a password that stays valid after a change.
+pub const OLD_PASSWORDS: Gate = Gate {
+    version: 28,
+    feature: "Keeping an old password",
+    is_used_by: |record| matches!(record, Record::OldPassword(_)),
+};
+
+/// The setting `deletion.protection`, which an older node would not enforce.
+pub const PROTECTION: Gate = Gate {
+    version: 28,
+    feature: "Deletion protection",
+    is_used_by: |record| {
+        matches!(record, Record::TopicConfig { name, value: Some(_), .. } | Record::GroupConfig { name, value: Some(_), .. }
+            if name == broker_config::topic_config::DELETION_PROTECTION)
+    },
+};
+
+/// The restore of queues, of offsets and under another name into a cluster that is in use.
+pub const RESTORED_READERS: Gate = Gate {
+    version: 28,
+    feature: "Restoring queues and offsets, or under another name,",
+    is_used_by: |_| false,
+};
+
 /// The features that are newer than [`OLDEST`].
 const GATES: &[Gate] = &[
     USER_INCARNATIONS,
@@ -92,7 +116,10 @@ const GATES: &[Gate] = &[
     DEAD_END_FINDINGS,
     WANTED_REPLICAS,
     TOPIC_CREATORS,
+    OLD_PASSWORDS,
     REJECTED_DELAYS,
+    PROTECTION,
+    RESTORED_READERS,
     #[cfg(any(test, feature = "test-support"))]
     Gate {
         version: NEXT,

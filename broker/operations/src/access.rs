@@ -2,6 +2,8 @@
 //!
 //! A user may inspect itself. Inspecting others requires `Describe` on the cluster. The controller authorizes changes.
 
+use std::num::NonZeroU32;
+
 use serde_derive::{Deserialize, Serialize};
 
 use crate::forwards::Forward;
@@ -14,6 +16,9 @@ crate::operations! {
     "access/change": Change => Outcome;
     "access/check-user": CheckUser => ();
     "access/check-caller": CheckCaller => CallerCheck;
+    "access/salts": Salts => Vec<Salt>;
+    "access/keep-old-password": KeepOldPassword => bool;
+    "access/discard-old-password": DiscardOldPassword => bool;
 }
 
 /// Lists the names that are stored, are disabled, or have a grant or an access key.
@@ -48,6 +53,9 @@ pub struct User {
     pub mechanisms: Vec<String>,
     /// Whether a password is stored in any form.
     pub has_password: bool,
+    /// Whether the previous password is still valid.
+    #[serde(default)]
+    pub has_old_password: bool,
     /// Whether the responding node's `rocketmq.credentials.file` has the name.
     pub has_access_key: bool,
     /// The tags that give roles in the management API.
@@ -241,6 +249,40 @@ pub struct CheckUser {
     pub user: String,
     /// Whether the error mentions the option `--force`.
     pub may_force: bool,
+}
+
+/// Returns the salts of a user's password, with which a client prepares [`KeepOldPassword`].
+#[derive(Serialize, Deserialize)]
+pub struct Salts {
+    /// The name.
+    pub user: String,
+}
+
+/// The public part of a SCRAM credential.
+#[derive(Serialize, Deserialize)]
+pub struct Salt {
+    /// Kafka's code for the mechanism.
+    pub mechanism: i8,
+    /// The salt.
+    pub bytes: Vec<u8>,
+    /// The PBKDF2 iteration count.
+    pub iterations: NonZeroU32,
+}
+
+/// Sets a user's password, and keeps the present one valid. The response is whether that is a change.
+#[derive(Serialize, Deserialize)]
+pub struct KeepOldPassword {
+    /// The name.
+    pub user: String,
+    /// Each of the user's [`Salts`], with the new password as salted with it.
+    pub passwords: Vec<(Salt, Vec<u8>)>,
+}
+
+/// Revokes the password that [`KeepOldPassword`] has kept. The response is whether there was one.
+#[derive(Serialize, Deserialize)]
+pub struct DiscardOldPassword {
+    /// The name.
+    pub user: String,
 }
 
 /// Keeps the console and the admin API from bypassing ACLs that name a host.

@@ -36,12 +36,20 @@ function report([{ message, paused = [], transferred = [], still_allowed_by: sti
 
 const resetPassword = (user) =>
   action("Reset password", `Reset password for ${user}`, {
-    warning: "The current password stops working. Connections stay open unless you disable the user.",
-    args: () => command("user password", [user]),
+    warning: "Earlier passwords stop working, unless you keep the current one. Connections stay open unless you disable the user.",
+    fields: [{ name: "keep", label: "Keep the current password valid until I discard it", type: "checkbox" }],
+    args: ({ keep }) => command("user password", [user], option("--keep-old", keep)),
+  });
+
+const discardPassword = (user) =>
+  action("Discard old password", `Discard the old password of ${user}`, {
+    warning: "A client that still has the old password fails at its next connection.",
+    args: () => command("user password", [user], "--discard-old"),
   });
 
 const removal = (verb, user, spec) =>
   action(verb, `${verb} user ${user}`, {
+    count: true,
     fields: REMOVAL_FIELDS,
     args: ({ heir, force }) =>
       command(`user ${verb.toLowerCase()}`, [user], option("--transfer-to", heir), option("--force", force)),
@@ -174,17 +182,18 @@ function userPage(user) {
     { tools: [grant, check, addTag], empty: "The user has no rights." },
   );
   const [summary, notes, forwards] = [tiles(), h("div", { class: "stack" }), forwardTable("Forwards of this user")];
-  const [disableButton, enableButton] = [disable(user), enable(user)];
+  const [disableButton, enableButton, discardButton] = [disable(user), enable(user), discardPassword(user)];
   async function refresh(read) {
     const [row] = await read(command("user describe", [user], "--force"));
     summary.show({
       State: state(row),
       Administrator: row.administrator ? "Yes" : "No",
-      Password: row.has_password ? "Yes" : "No",
+      Password: row.has_old_password ? "New and old" : row.has_password ? "Yes" : "No",
       ...(row.has_access_key && { "RocketMQ access key": "Yes" }),
       Tags: row.tags.join(", ") || "None",
     });
     [disableButton.hidden, enableButton.hidden] = [row.disabled, !row.disabled];
+    discardButton.hidden = !row.has_old_password;
     notes.replaceChildren(...paragraphs("Note", row.notes));
     rights.show(row.rights.map(withObject));
     [notes.hidden, forwards.hidden] = [!row.notes.length, !row.forwards.length];
@@ -192,7 +201,7 @@ function userPage(user) {
   }
   return {
     title: `User ${user}`,
-    tools: [resetPassword(user), disableButton, enableButton, remove(user, route("users"))],
+    tools: [resetPassword(user), discardButton, disableButton, enableButton, remove(user, route("users"))],
     parts: [summary, notes, rights, forwards],
     refresh,
   };

@@ -22,6 +22,7 @@ pub mod move_replicas;
 pub mod namespaces;
 pub mod new_partitions;
 pub mod reassign_partitions;
+pub mod rotate_password;
 pub mod tiering;
 mod user_removal;
 mod views;

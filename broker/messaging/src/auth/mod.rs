@@ -18,7 +18,9 @@ use broker_metadata::access::{Action, Actor, Incarnation};
 use broker_metadata::image::MetadataImage;
 use broker_metadata::scopes::SharedScopes;
 use broker_metadata::session::{Principal, Session};
+use broker_metadata::users::Generation;
 use broker_metrics::CloseReason;
+use broker_security::auth::plain;
 use broker_server::net::handshake::report_rejection;
 use broker_server::peer::Peer;
 use reactor::Instant;
@@ -313,26 +315,29 @@ async fn verify(messaging: &Messaging, name: &str, password: &[u8]) -> Result<Me
     if name == GUEST && password == GUEST.as_bytes() && is_guest_enabled(messaging) {
         return Ok(Method::Guest);
     }
-    let (credential, has_credential) = {
+    let passwords = {
         let image = &messaging.topology().image;
-        let has_credential = image.users().credentials(name).next().is_some();
-        if !has_credential
+        if image.users().credentials(name).next().is_none()
             && let Some((algorithm, hash)) = imported_hash(image, name)
             && password::matches_imported_hash(algorithm, hash, password)
         {
             return Ok(Method::Password);
         }
         // Hash the password even for an unknown user, so that all failures take the same time.
-        (image.users().credential_or_decoy(name, None), has_credential)
+        image.users().passwords_or_decoy(name, None)
     };
-    let verifying = messaging.passwords.verify(&credential, password, |credential, text| {
+    let verifying = messaging.passwords.verify(&passwords, password, |passwords, text| {
         let context = Rc::clone(context);
-        async move { context.crypto_pool.run(move || credential.verify_password(&text)).await }
+        async move { context.crypto_pool.run(move || plain::identify(&passwords, &text)).await }
     });
-    let matches = verifying.await.map_err(|error| error.to_string())? && has_credential;
-    // The credential may have changed in the meantime.
+    let matched = verifying.await.map_err(|error| error.to_string())?;
+    let matched = passwords.valid().find(|(generation, _)| Some(*generation) == matched);
+    // The passwords may have changed in the meantime.
     let image = &messaging.topology().image;
-    if matches && image.users().credentials(name).any(|current| *current == credential) {
+    if let Some((generation, credential)) = matched
+        && image.users().passwords(name).any(|now| now.valid().any(|(_, valid)| valid == credential))
+    {
+        context.shard.metrics.old_password_logins.add(u64::from(generation == Generation::Old));
         return Ok(Method::Password);
     }
     Err(match guest_disabled_reason(messaging) {

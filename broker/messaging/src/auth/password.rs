@@ -1,17 +1,17 @@
 //! Verifies passwords against SCRAM credentials, and against hashes imported from RabbitMQ.
 
 use std::cell::{OnceCell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
 
+use broker_metadata::users::{Generation, Passwords};
 use broker_security::limits::CRYPTO_JOBS_PER_SHARD;
 use futures_channel::oneshot;
 use reactor::Priority;
 use reactor::resource::{ClientKey, FairSemaphore};
 use ring::{digest, hmac};
 use subtle::ConstantTimeEq as _;
-use wire::scram::Credential;
 
 use crate::limits::VERIFIED_PASSWORDS_MAX;
 
@@ -21,17 +21,18 @@ const SHA256_ALGORITHM: &str = "rabbit_password_hashing_sha256";
 
 /// The passwords that a shard has verified. Verifying one takes milliseconds, and every management request has one.
 ///
-/// An entry is a keyed hash of a credential and its password, so it cannot match after the credential has changed.
+/// An entry is a keyed hash of a user's credentials and a password, so it cannot match after those have changed.
 pub(crate) struct PasswordCache {
     key: OnceCell<hmac::Key>,
     /// The wrong and the correct passwords. A fleet with an outdated password repeats it without end, and guesses must
     /// not displace the correct ones.
-    verified: Rc<RefCell<[BTreeSet<Entry>; 2]>>,
+    verified: Rc<RefCell<[Verdicts; 2]>>,
     /// Logins wait here rather than in the crypto pool, so that each can use the results of those before it.
     turns: Rc<FairSemaphore>,
 }
 
 type Entry = [u8; digest::SHA256_OUTPUT_LEN];
+type Verdicts = BTreeMap<Entry, Option<Generation>>;
 
 impl Default for PasswordCache {
     fn default() -> Self {
@@ -44,25 +45,21 @@ impl Default for PasswordCache {
 }
 
 impl PasswordCache {
-    /// Returns whether the credential was derived from `password`. Unless that is known, it calls `hash` to find out.
+    /// Returns which of `passwords` is `password`, if any. Unless that is known, it calls `hash` to find out.
     ///
     /// # Errors
     /// Fails if `hash` fails, or if the kernel's random numbers are unavailable.
-    pub(super) async fn verify<F: Future<Output = io::Result<bool>> + 'static>(
+    pub(super) async fn verify<F: Future<Output = io::Result<Option<Generation>>> + 'static>(
         &self,
-        credential: &Credential,
+        passwords: &Passwords,
         password: &[u8],
-        hash: impl FnOnce(Credential, String) -> F,
-    ) -> io::Result<bool> {
+        hash: impl FnOnce(Passwords, String) -> F,
+    ) -> io::Result<Option<Generation>> {
         let Some(text) = str::from_utf8(password).ok().filter(|text| !text.is_empty()) else {
-            return Ok(false);
+            return Ok(None);
         };
-        let entry = self.entry(credential, password)?;
-        let cached = || {
-            [true, false]
-                .into_iter()
-                .find(|matches| self.verified.borrow()[usize::from(*matches)].contains(&entry))
-        };
+        let entry = self.entry(passwords, password)?;
+        let cached = || self.verified.borrow().iter().find_map(|verdicts| verdicts.get(&entry).copied());
         if let Some(matches) = cached() {
             return Ok(matches);
         }
@@ -70,17 +67,17 @@ impl PasswordCache {
         if let Some(matches) = cached() {
             return Ok(matches);
         }
-        let (hashing, verified) = (hash(credential.clone(), text.to_owned()), Rc::clone(&self.verified));
+        let (hashing, verified) = (hash(passwords.clone(), text.to_owned()), Rc::clone(&self.verified));
         let (done, outcome) = oneshot::channel();
         // In a long queue, the client whose turn has come is the one about to time out. A separate task keeps the
         // result for its next attempt.
         let job = async move {
             let result = hashing.await.inspect(|matches| {
-                let entries = &mut verified.borrow_mut()[usize::from(*matches)];
+                let entries = &mut verified.borrow_mut()[usize::from(matches.is_some())];
                 if entries.len() >= VERIFIED_PASSWORDS_MAX {
                     entries.clear();
                 }
-                entries.insert(entry);
+                entries.insert(entry, *matches);
             });
             drop(turn);
             let _ = done.send(result);
@@ -90,7 +87,7 @@ impl PasswordCache {
         outcome.await.map_err(io::Error::other)?
     }
 
-    fn entry(&self, credential: &Credential, password: &[u8]) -> io::Result<Entry> {
+    fn entry(&self, passwords: &Passwords, password: &[u8]) -> io::Result<Entry> {
         let key = if let Some(key) = self.key.get() {
             key
         } else {
@@ -100,9 +97,11 @@ impl PasswordCache {
         let mut signing = hmac::Context::with_key(key);
         signing.update(&password.len().to_be_bytes());
         signing.update(password);
-        signing.update(&credential.stored_key);
+        for (_, credential) in passwords.valid() {
+            signing.update(&credential.stored_key);
+        }
         // The decoys of unknown users differ only in their salts. If they shared an entry, timing would reveal them.
-        signing.update(&credential.salt);
+        signing.update(&passwords.current.salt);
         signing.sign().as_ref().try_into().map_err(io::Error::other)
     }
 }
@@ -131,8 +130,9 @@ pub(super) fn matches_imported_hash(algorithm: &str, hash: &[u8], password: &[u8
 mod tests {
     use std::num::NonZeroU32;
 
+    use broker_security::auth::plain;
     use futures_util::FutureExt as _;
-    use wire::scram::Hash;
+    use wire::scram::{Credential, Hash};
 
     use super::*;
 
@@ -159,12 +159,13 @@ mod tests {
     impl Counting {
         async fn verify(&self, stored: &str, sent: &str) -> bool {
             let salted = Hash::Sha256.salt_password(stored, b"salt", NonZeroU32::MIN);
-            let credential = Credential::new(Hash::Sha256, b"salt", NonZeroU32::MIN, &salted);
-            let hash = |credential: Credential, text: String| {
+            let current = Credential::new(Hash::Sha256, b"salt", NonZeroU32::MIN, &salted);
+            let hash = |passwords: Passwords, text: String| {
                 self.hashes.update(|count| count + 1);
-                std::future::ready(Ok(credential.verify_password(&text)))
+                std::future::ready(Ok(plain::identify(&passwords, &text)))
             };
-            self.cache.verify(&credential, sent.as_bytes(), hash).await.unwrap()
+            let passwords = Passwords { current, old: None };
+            self.cache.verify(&passwords, sent.as_bytes(), hash).await.unwrap().is_some()
         }
     }
 

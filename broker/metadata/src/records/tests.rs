@@ -141,7 +141,7 @@ fn records_keep_their_format() {
         Record::Reassignment { topic, index: 1, from: vec![1], to: vec![2, 3] },
         Record::Version { version: 27 },
         Record::Roles { node: 1, roles },
-        Record::User(Box::new(user)),
+        Record::User(Box::new(user.clone())),
         Record::Acl(Box::new(acl())),
         Record::RemoveAcl(Box::new(acl())),
         MessagingRecord::RemoveUser { name: "ann".into() }.into(),
@@ -154,6 +154,7 @@ fn records_keep_their_format() {
         AccessRecord::Disabled { user: "bob".into(), is_disabled: true }.into(),
         Record::WantedReplicas { topic, count: 3 },
         Record::TopicCreator { topic, user: crate::creators::Creator::named("bob").0 },
+        Record::OldPassword(Box::new(user)),
     ];
     assert_variants!("record", [samples(), quota_and_group_samples(), others].concat());
     let kinds = [OperationKind::Create, OperationKind::Check, OperationKind::Delete, OperationKind::Restore];

@@ -1,9 +1,11 @@
-//! SASL/PLAIN (RFC 4616), with users defined in Kafka's `sasl.jaas.config` format.
+//! SASL/PLAIN (RFC 4616), with stored users or those defined in Kafka's `sasl.jaas.config` format.
 
 use std::collections::BTreeMap;
 
+use broker_metadata::users::{Generation, Passwords};
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
+use wire::scram::Credential;
 use wire_properties::jaas::{JaasEntry, LoginModule};
 
 use super::fingerprints;
@@ -37,6 +39,14 @@ impl StaticUsers {
     pub fn check(&self, user: &str, password: &str) -> Option<bool> {
         self.hashes.get(user).map(|hash| hash.ct_eq(&Sha256::digest(password)).into())
     }
+}
+
+/// Returns which of a user's stored passwords `password` is, if any. This takes milliseconds, however many there are.
+pub fn identify(passwords: &Passwords, password: &str) -> Option<Generation> {
+    let Credential { hash, salt, iterations, .. } = &passwords.current;
+    let sent = Credential::new(*hash, salt, *iterations, &hash.salt_password(password, salt, *iterations));
+    let found = passwords.valid().find(|(_, stored)| stored.stored_key.ct_eq(&sent.stored_key).into());
+    found.map(|(generation, _)| generation)
 }
 
 /// Extracts the user name and password from a client message. The error messages match Kafka's.

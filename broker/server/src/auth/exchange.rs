@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use broker_metadata::users::Generation;
 use broker_security::auth::jwks::KeySource;
 use broker_security::auth::listener_security::Mechanism;
 use broker_security::auth::oauth::{self, TokenValidator};
@@ -62,30 +63,26 @@ impl<'a> Exchange<'a> {
             Self::Initial(Mechanism::Scram(hash)) => {
                 let first = ClientFirst::parse(&message)
                     .ok_or_else(|| scram_failure(*hash, "invalid SCRAM client-first message".to_owned()))?;
-                let credential = context.shard.image().users().credential_or_decoy(&first.user, Some(*hash));
+                let passwords = context.shard.image().users().passwords_or_decoy(&first.user, Some(*hash));
                 let (challenge, response) = first.challenge(
-                    credential,
+                    passwords.current,
                     &scram::to_alphanumeric(&reactor::blocking::random_bytes::<32>()?),
                 );
                 Ok((Step::Next(Self::Proof(Box::new(challenge))), response.into()))
             }
-            Self::Proof(challenge) => match challenge.verify(&message) {
-                // The credential may have been removed since the first message.
-                Some(response)
-                    if context
-                        .shard
-                        .image()
-                        .users()
-                        .credentials(&challenge.user)
-                        .any(|credential| *credential == challenge.credential) =>
-                {
-                    Ok((Step::Authenticated(challenge.user, None), response.into()))
-                }
-                _ => Err(scram_failure(
-                    challenge.credential.hash,
-                    failure_reason(context, &challenge.user, None),
-                )),
-            },
+            Self::Proof(mut challenge) => {
+                // The passwords may have changed since the first message. A rotation keeps the salt that was sent.
+                let hash = challenge.credential.hash;
+                let passwords = context.shard.image().users().passwords_or_decoy(&challenge.user, Some(hash));
+                let verified = passwords.valid().find_map(|(generation, credential)| {
+                    challenge.credential.clone_from(credential);
+                    Some((generation, challenge.verify(&message)?))
+                });
+                let (generation, response) = verified
+                    .ok_or_else(|| scram_failure(hash, failure_reason(context, &challenge.user, None)))?;
+                context.shard.metrics.old_password_logins.add(u64::from(generation == Generation::Old));
+                Ok((Step::Authenticated(challenge.user, None), response.into()))
+            }
             Self::Initial(Mechanism::Bearer(expected, keys)) => {
                 Ok(match check_token(context, expected, keys, message).await? {
                     Ok(token) => (Step::Authenticated(token.user, Some(token.lifetime)), Bytes::new()),
@@ -108,14 +105,14 @@ async fn check_password(
     let static_match = static_users.check(user, password);
     if static_match != Some(true) {
         // Hash the password even for an unknown user, so that all failures take the same time.
-        let (credential, password) =
-            (context.shard.image().users().credential_or_decoy(user, None), password.to_owned());
-        if !context.crypto_pool.run(move || credential.verify_password(&password)).await?
-            || static_match.is_some()
-        {
+        let passwords = context.shard.image().users().passwords_or_decoy(user, None);
+        let password = password.to_owned();
+        let generation = context.crypto_pool.run(move || plain::identify(&passwords, &password)).await?;
+        if generation.is_none() || static_match.is_some() {
             let client_message = "Authentication failed: Invalid username or password".to_owned();
             return Err(Failure { client_message, reason: failure_reason(context, user, static_match) });
         }
+        context.shard.metrics.old_password_logins.add(u64::from(generation == Some(Generation::Old)));
     }
     Ok(user.to_owned())
 }

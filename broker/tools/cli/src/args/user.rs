@@ -12,7 +12,20 @@ pub enum UserCommand {
     #[command(after_help = "Example:\n  corelane user create alice > alice.password")]
     Create(PasswordArgs),
     /// Change a user's password; generates and prints one unless it is given
-    Password(PasswordArgs),
+    #[command(after_help = "Example of a rotation without a failed login:\n  \
+                            corelane user password alice --keep-old > alice.new\n  \
+                            corelane user password alice --discard-old      once all clients have the new one")]
+    Password {
+        /// The user and the new password.
+        #[command(flatten)]
+        args: PasswordArgs,
+        /// Keep the present password valid too, until --discard-old or a change without this option
+        #[arg(long)]
+        keep_old: bool,
+        /// Only revoke the password that --keep-old has kept
+        #[arg(long, conflicts_with_all = ["keep_old", "password_file"])]
+        discard_old: bool,
+    },
     /// List users
     #[command(visible_alias = "ls")]
     List,

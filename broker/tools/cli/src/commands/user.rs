@@ -10,7 +10,10 @@ use broker_client::connection::Connection;
 use broker_client::error::CliError;
 use broker_client::output::{self, note};
 use broker_client::{client_settings, consumer_group, suggestion};
-use broker_operations::access::{ChangeKind, CheckUser, List, User};
+use broker_command_line::CommandLine;
+use broker_operations::access::{
+    ChangeKind, CheckUser, DiscardOldPassword, KeepOldPassword, List, Salt, Salts, User,
+};
 use broker_operations::{Reference, to_json};
 use reactor::blocking::random_bytes;
 use serde_json::json;
@@ -43,12 +46,19 @@ pub(crate) fn run(command: &UserCommand) -> Result<(), CliError> {
             };
             report(&format!("created user {name}{advice}"))
         }
-        UserCommand::Password(args @ PasswordArgs { name, .. }) => {
+        UserCommand::Password { args: args @ PasswordArgs { name, .. }, keep_old, discard_old } => {
             require_known(connection, name, false)?;
-            list(connection, Some(name))?.pop().ok_or_else(|| not_found(name))?;
+            let user = list(connection, Some(name))?.pop().ok_or_else(|| not_found(name))?;
+            if *keep_old {
+                return keep_old_password(connection, args, &user);
+            }
+            if *discard_old {
+                return discard_old_password(connection, name);
+            }
             set_password(connection, args)?;
             report(&format!(
-                "changed the password of user {name}; its connections stay open unless you run `corelane user disable`"
+                "changed the password of user {name}, and revoked the previous one (--keep-old would keep it); its \
+                 connections stay open unless you run `corelane user disable`"
             ))
         }
         UserCommand::Describe { name, force } => access::describe(connection, name, *force),
@@ -117,6 +127,7 @@ fn print_list(connection: &mut Connection) -> Result<(), CliError> {
     };
     let mut columns = vec!["user", "mechanisms", "tags", "administrator", "disabled"];
     columns.extend(users.iter().any(|user| user.has_access_key).then_some("has_access_key"));
+    columns.extend(users.iter().any(|user| user.has_old_password).then_some("has_old_password"));
     output::list(rows, &columns)
 }
 
@@ -217,6 +228,39 @@ fn set_password(connection: &mut Connection, args: &PasswordArgs) -> Result<(), 
         )?;
     }
     Ok(())
+}
+
+/// Sets a password that has the salts of the present one, so that SCRAM can accept both.
+fn keep_old_password(connection: &mut Connection, args: &PasswordArgs, user: &User) -> Result<(), CliError> {
+    let (name, purpose) = (&args.name, "rotate the password");
+    let discard = CommandLine::new("corelane user password").name(name).flags("--discard-old");
+    let advice = format!("once all clients have the new one, run `{discard}`");
+    // The broker would refuse a generated password, which must then not be printed.
+    if user.has_old_password && args.password.is_none() && args.password_file.is_none() {
+        return Err(CliError::Failed(format!("user {name} already has two passwords; {advice}")));
+    }
+    let salts = operation::call_on(connection, &Salts { user: name.clone() }, purpose)?;
+    let password = choose_password(args)?;
+    let salted = |salt: Salt| {
+        let salted = Hash::from_code(salt.mechanism)?.salt_password(&password, &salt.bytes, salt.iterations);
+        Some((salt, salted))
+    };
+    let request =
+        KeepOldPassword { user: name.clone(), passwords: salts.into_iter().filter_map(salted).collect() };
+    report(&if operation::call_on(connection, &request, purpose)? {
+        format!("changed the password of user {name}, and kept the old one valid; {advice}")
+    } else {
+        format!("user {name} already has this password")
+    })
+}
+
+fn discard_old_password(connection: &mut Connection, name: &str) -> Result<(), CliError> {
+    let request = DiscardOldPassword { user: name.to_owned() };
+    report(&if operation::call_on(connection, &request, "discard the old password")? {
+        format!("revoked the old password of user {name}; its connections stay open")
+    } else {
+        format!("user {name} has no old password")
+    })
 }
 
 fn alter(connection: &mut Connection, request: &AlterUserScramCredentialsRequest) -> Result<(), CliError> {

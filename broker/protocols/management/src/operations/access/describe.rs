@@ -2,12 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use broker_metadata::access::{Action, ForwardId, Object, Role};
+use broker_metadata::access::{Action, ForwardId, Object, Rights, Role};
 use broker_metadata::image::MetadataImage;
 use broker_metadata::messaging::topic_permissions::OTHER_USERS;
 use broker_metadata::messaging::vhost::{Permission, Vhost};
 use broker_metadata::records::acl::{self, Access, CLUSTER, Pattern, Resource, WILDCARD};
-use broker_metadata::view::{Operation, TopicRef};
 use broker_operations::access::{Describe, Description, List, Right, User};
 use broker_operations::forwards::Forward;
 use broker_operations::{Page, Reference};
@@ -16,7 +15,7 @@ use broker_server::yielding;
 
 use super::decisions::{Examined, KAFKA, MANAGEMENT, QUEUE_PROTOCOLS, VHOST_PROTOCOLS, kebab_case};
 use super::known;
-use crate::limits::{ACCESS_RULES_MAX, OPERATION_ITEMS_MAX};
+use crate::limits::{ACCESS_QUEUES_MAX, ACCESS_RULES_MAX, OPERATION_ITEMS_MAX};
 use crate::operations::{Call, forwards, item_limit, to_strings};
 
 const ALL: &[&str] = &["all"];
@@ -52,8 +51,9 @@ pub(super) async fn user(call: &Call, request: Describe) -> Reply<Description> {
     }
     let (mut readable, queue_topic_protocols) = (None, [user.topic_protocols, QUEUE_PROTOCOLS].concat());
     for (_, object, granted) in image.grants(Some(user.name)) {
+        let queues = reached_queues(image, object).await;
         let protocols = match object {
-            Object::Topic(name) if belongs_to_queue(image, name) => queue_topic_protocols.as_slice(),
+            Object::Topic(_) if !queues.is_empty() => queue_topic_protocols.as_slice(),
             Object::Topic(_) | Object::Group(_) => user.topic_protocols,
             Object::TransactionalId(_) => KAFKA,
             Object::Queue { .. } | Object::Exchange { .. } => QUEUE_PROTOCOLS,
@@ -61,6 +61,9 @@ pub(super) async fn user(call: &Call, request: Describe) -> Reply<Description> {
         };
         let named = Reference::new(object.kind(), object.vhost(), object.name());
         rights.push(right(named, &granted.names().collect::<Vec<_>>(), "grant", protocols));
+        let room = ACCESS_QUEUES_MAX.min(ACCESS_RULES_MAX.saturating_sub(rights.len()));
+        rights.extend(queues.iter().take(room).filter_map(|queue| queue_right(&user, object, granted, queue)));
+        notes.extend((queues.len() > room).then(|| format!("the grant on {object} reaches more queues")));
         if sees_all {
             notes.extend(user.ineffective(object, granted));
         }
@@ -101,9 +104,30 @@ pub(super) fn open_kafka_note(image: &MetadataImage) -> Option<String> {
     (!image.acls().are_enforced()).then(|| note.to_owned())
 }
 
-fn belongs_to_queue(image: &MetadataImage, topic: &str) -> bool {
-    let topic = image.operator_view().find(TopicRef::Name(topic), Operation::Describe);
-    topic.is_ok_and(|topic| image.messaging().owner_of_topic(&topic.id).is_some())
+/// Returns the queues whose topics a grant on `object` covers, up to one more than [`ACCESS_QUEUES_MAX`].
+async fn reached_queues(image: &MetadataImage, object: &Object) -> Vec<Object> {
+    let (Object::Topic(name), mut queues) = (object, Vec::new()) else { return Vec::new() };
+    for topic in image.topics_with_prefix(object.prefix().unwrap_or(name)) {
+        if queues.len() > ACCESS_QUEUES_MAX || (object.prefix().is_none() && *topic.name != **name) {
+            break;
+        }
+        let owner = image.messaging().owner_of_topic(&topic.id);
+        if let Some(queue) = owner.filter(|queue| queue.rule.is_none() && !queue.is_delay_queue) {
+            queues.push(Object::Queue { vhost: queue.vhost.to_string(), name: queue.name.to_string() });
+        }
+        reactor::yield_if_needed().await;
+    }
+    queues
+}
+
+/// Returns what the rights `granted` on `topic` allow on a queue that it reaches, if anything.
+fn queue_right(user: &Examined<'_>, topic: &Object, granted: Rights, queue: &Object) -> Option<Right> {
+    let is_allowed = |right: &&str| {
+        *right != "manage" && user.verdicts(queue, right).first().is_some_and(|it| it.explanation.is_allowed)
+    };
+    let operations: Vec<_> = granted.names().filter(is_allowed).collect();
+    let named = Reference::new(queue.kind(), queue.vhost(), queue.name());
+    (!operations.is_empty()).then(|| right(named, &operations, &format!("grant on {topic}"), QUEUE_PROTOCOLS))
 }
 
 fn summary(user: &Examined<'_>) -> User {
@@ -117,6 +141,7 @@ fn summary(user: &Examined<'_>) -> User {
         user: name.to_owned(),
         mechanisms,
         has_password: image.has_password(name),
+        has_old_password: image.users().has_old_password(name),
         has_access_key: user.has_access_key,
         tags: to_strings(&tags(user)),
         administrator: is_administrator,

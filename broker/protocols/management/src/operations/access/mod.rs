@@ -5,6 +5,7 @@ mod change;
 mod decisions;
 mod describe;
 mod known;
+mod rotation;
 
 use std::rc::Rc;
 
@@ -21,5 +22,8 @@ pub(super) fn register(messaging: &Rc<Messaging>) {
     serve(messaging, None, change::apply);
     serve(messaging, None, caller::check);
     serve(messaging, None, known::check);
+    serve(messaging, Some(Access::Alter), rotation::salts);
+    serve(messaging, Some(Access::Alter), rotation::keep_old);
+    serve(messaging, Some(Access::Alter), rotation::discard_old);
     known::register(&messaging.context);
 }

@@ -97,6 +97,7 @@ pub(super) fn describe(connection: &mut Connection, user: &str, force: bool) -> 
         let columns = ["effect", "operations", "kind", "vhost", "name", "protocols", "source"];
         let mut fields = vec!["user", "disabled", "administrator", "mechanisms", "tags"];
         fields.extend(description.summary.has_access_key.then_some("has_access_key"));
+        fields.extend(description.summary.has_old_password.then_some("has_old_password"));
         output::sections([
             output::fields(json, &fields),
             output::table(&description.rights.iter().map(right_row).collect(), &columns),
