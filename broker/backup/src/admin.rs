@@ -39,11 +39,28 @@ pub(crate) struct Arguments {
     pub(crate) configs: Overrides,
     /// Whether a restore adds topics to a cluster that is in use, and leaves out everything else. The broker sets this.
     pub(crate) topics_only: bool,
+    /// Whether such a restore includes the queues and offsets of its topics. The broker sets this.
+    pub(crate) with_readers: bool,
+    /// The virtual host and the name of the AMQP queue that has selected `topics`.
+    pub(crate) queue: Option<(String, String)>,
+    /// The name that the only selected topic or queue gets.
+    pub(crate) new_name: Option<String>,
+    /// With `new_name`, the names of the topic in the backup and in this cluster. The broker sets this.
+    pub(crate) renamed: Option<(String, String)>,
+    /// If not empty, only the offsets of these groups are restored.
+    pub(crate) offsets_of: Vec<String>,
+    /// What the restore has to tell its user. The driver sets this, and the finished operation keeps it.
+    pub(crate) notes: Vec<String>,
 }
 
 impl Arguments {
     pub(crate) fn backup(&self) -> BackupId {
         BackupId { cluster: self.cluster.clone().unwrap_or_default(), id: self.id.unwrap_or(0) }
+    }
+
+    /// Returns the name that a topic of the backup has in this cluster, unless another topic is being renamed.
+    pub(crate) fn restored_name<'a>(&'a self, name: &'a str) -> Option<&'a str> {
+        self.renamed.as_ref().map_or(Some(name), |(old, new)| (old == name).then_some(new.as_str()))
     }
 
     /// Returns the command that starts an operation with these arguments.
@@ -72,6 +89,7 @@ pub(crate) fn register(context: &Context) {
     operations.serve(Some(Access::Alter), cancel);
     operations.serve(Some(Access::Alter), export);
     operations.serve(Some(Access::Alter), definitions::import::serve);
+    operations.serve(Some(Access::Alter), definitions::apply::serve);
 }
 
 /// Returns the bucket at `url`, or the cluster's own.
@@ -114,9 +132,20 @@ async fn delete(caller: Caller, Delete { id }: Delete) -> Reply<Started> {
 }
 
 async fn restore(caller: Caller, request: Restore) -> Reply<Started> {
-    let Restore { url, cluster, id, topics, replication_factor, configs } = request;
-    let arguments =
-        Arguments { url, cluster, id, topics, replication_factor, configs, ..Arguments::default() };
+    let Restore { url, cluster, id, topics, replication_factor, configs, queue, new_name, offsets_of } =
+        request;
+    let arguments = Arguments {
+        url,
+        cluster,
+        id,
+        topics,
+        replication_factor,
+        configs,
+        queue,
+        new_name,
+        offsets_of,
+        ..Arguments::default()
+    };
     start(caller, OperationKind::Restore, arguments).await
 }
 
@@ -130,7 +159,10 @@ async fn start(caller: Caller, kind: OperationKind, mut arguments: Arguments) ->
     }
     let bucket = open_bucket(context, arguments.url.as_deref())?;
     if kind != OperationKind::Create {
-        let prefers_own = kind != OperationKind::Restore || arguments.topics.is_some();
+        let prefers_own = kind != OperationKind::Restore
+            || arguments.topics.is_some()
+            || arguments.queue.is_some()
+            || !arguments.offsets_of.is_empty();
         let backup = catalog::find(&bucket, &arguments, image.cluster_id(), prefers_own).await?;
         (arguments.cluster, arguments.id) = (Some(backup.cluster), Some(backup.id));
     }
@@ -177,5 +209,6 @@ fn describe(operation: &Operation, state: State) -> OperationStatus {
         done_bytes: operation.done_bytes,
         total_bytes: if state == State::Succeeded { operation.done_bytes } else { operation.total_bytes },
         error: operation.error.clone(),
+        notes: serde_json::from_str::<Arguments>(&operation.arguments).unwrap_or_default().notes,
     }
 }

@@ -132,9 +132,7 @@ impl Driver {
             (OperationKind::Create, _) => create::run(self).await,
             (OperationKind::Check, _) => catalog::check(self).await,
             (OperationKind::Delete, _) => catalog::delete(self).await,
-            (OperationKind::Restore, _) => {
-                self.persist(async || restore::run(self).await).await.into_result()
-            }
+            (OperationKind::Restore, _) => self.persist(async || restore::run(self).await).await,
         }
     }
 
@@ -218,7 +216,7 @@ impl Driver {
         self.update_operation(move |running| (running.phase, running.error) = (phase, None)).await
     }
 
-    async fn update_operation(&self, change: impl Fn(&mut Operation) + Send + 'static) -> Result {
+    pub(crate) async fn update_operation(&self, change: impl Fn(&mut Operation) + Send + 'static) -> Result {
         self.update(move |state| state.running.iter_mut().for_each(&change)).await
     }
 

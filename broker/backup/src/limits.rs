@@ -16,10 +16,16 @@ pub(crate) const PAGE_ITEMS: usize = 1_000;
 pub(crate) const BACKUPS_MAX: usize = 100_000;
 /// The maximum size of exported definitions.
 pub(crate) const EXPORT_BYTES_MAX: usize = 32 << 20;
+/// The number of losses or paused forwards that `apply` names.
+pub(crate) const EXAMPLES_MAX: usize = 10;
+/// The controller's work units for one change of `apply`, which copies parts of the image several times.
+pub(crate) const CHANGE_WORK: u64 = 100;
 /// The maximum size of the arguments of an operation, which are stored in the metadata.
 pub(crate) const ARGUMENTS_BYTES_MAX: usize = 16 << 10;
 /// The maximum length of a stored error message.
 pub(crate) const ERROR_CHARS_MAX: usize = 1_000;
+/// The maximum number of notes that a restore keeps for its user. The broker's log has all.
+pub(crate) const NOTES_MAX: usize = 10;
 /// The number of finished operations that the metadata keeps.
 pub(crate) const FINISHED_MAX: usize = 8;
 

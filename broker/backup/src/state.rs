@@ -98,7 +98,11 @@ pub(crate) fn finish(state: &mut BackupState, outcome: &Result, now_ms: i64) {
         state.failures = if outcome.is_ok() { 0 } else { state.failures + u64::from(!operation.is_canceled) };
     }
     let error = outcome.as_ref().err().map(stored_message);
-    state.finished.insert(0, Operation { error, arguments: String::new(), ..operation });
+    // Of the arguments, only the notes remain of interest.
+    let arguments: serde_json::Value = serde_json::from_str(&operation.arguments).unwrap_or_default();
+    let notes = arguments["notes"].as_array().filter(|notes| !notes.is_empty() && !operation.is_canceled);
+    let arguments = notes.map(|notes| serde_json::json!({ "notes": notes }).to_string()).unwrap_or_default();
+    state.finished.insert(0, Operation { error, arguments, ..operation });
     state.finished.truncate(FINISHED_MAX);
 }
 

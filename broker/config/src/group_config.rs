@@ -1,7 +1,7 @@
 //! Per-group settings (KIP-848, KIP-932, KIP-1071).
 //!
 //! A setting takes its default and range from the broker setting with the prefix `group.`, if there is one.
-//! None of these settings affects a classic group of Kafka consumers.
+//! Only `deletion.protection` affects a classic group of Kafka consumers.
 
 pub mod rocketmq;
 
@@ -9,10 +9,13 @@ use crate::definition::{Check, Definition, InvalidValue, Kind, Scope, elements};
 use crate::share_config::{
     BACKLOG_LIMIT, BACKOFF, DEAD_LETTER_TOPIC, FILTER, OFFSET_RESET, parse_backoff, parse_offset_reset,
 };
+use crate::topic_config::DELETION_PROTECTION;
 
 /// The definitions of all group settings.
 #[rustfmt::skip]
 pub static GROUP_CONFIG: &[Definition] = &[
+    group_setting(DELETION_PROTECTION, Kind::Boolean, "false", Check::Any,
+        "Whether requests to delete the group or its offsets, or to purge its queues, are rejected."),
     group_setting("consumer.session.timeout.ms", Kind::Int, "45000", Check::AtLeast(1),
         "The session timeout of the group's members. The broker's group.consumer.* settings define \
          the default and the range."),

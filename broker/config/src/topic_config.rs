@@ -44,6 +44,9 @@ pub const MESSAGE_TYPE: &str = "message.type";
 /// The setting that makes the delay headers ordinary ones.
 pub const IGNORE_DELAY_HEADERS: &str = "delay.headers.ignore";
 
+/// The setting of topics and groups that protects them against deletion.
+pub const DELETION_PROTECTION: &str = "deletion.protection";
+
 /// The setting that selects what an acknowledgement guarantees.
 pub const DURABILITY: &str = "durability";
 
@@ -194,6 +197,9 @@ settings! {
         /// to the other retention limits. It also waits for the topic's consumer groups. Requires delete in
         /// cleanup.policy.
         "retention.consumed" => retention_consumed: bool = Some("false"), scope: Scope::Topic;
+        /// Whether requests to delete or trim the topic, or to shorten its retention, are rejected. On the topic of an
+        /// AMQP queue, it also keeps the queue from being deleted or purged. The current retention still applies.
+        "deletion.protection" => is_protected: bool = Some("false"), scope: Scope::Topic;
         /// Whether share groups may write their dead letters to this topic.
         "errors.deadletterqueue.group.enable" => accepts_dead_letters: bool = Some("false"), scope: Scope::Topic;
         /// Whether producers may delay records (x-delay, x-delay-level, x-deliver-at) and send half messages
@@ -337,6 +343,18 @@ impl TopicConfig {
         };
         let (total_ms, total_bytes) = self.total_retention();
         (limit(self.local_retention_ms, total_ms), limit(self.local_retention_bytes, total_bytes))
+    }
+
+    /// Returns whether these settings can delete records that `before` keeps.
+    pub fn keeps_less_than(&self, before: &Self) -> bool {
+        let limits = |config: &Self| {
+            let (age_ms, bytes) = config.total_retention();
+            [age_ms, bytes, u64::try_from(config.message_ttl_ms).ok()].map(|limit| limit.unwrap_or(u64::MAX))
+        };
+        limits(self).into_iter().zip(limits(before)).any(|(new, old)| new < old)
+            || (self.is_compacted() && !before.is_compacted())
+            || (self.retention_consumed && !before.retention_consumed)
+            || (before.remote_storage && !self.remote_storage)
     }
 
     /// Validates the settings of a tiered topic (KIP-405, KIP-950).

@@ -19,6 +19,7 @@ use std::task::Poll;
 use async_channel::{Receiver, Sender};
 use broker_config::BrokerConfig;
 use broker_metadata::access::audit;
+use broker_metadata::apply::ImageDelta;
 use broker_metadata::creators::Creator;
 use broker_metadata::image::{MetadataImage, TopicChange};
 use broker_metadata::quota_buckets::QuotaBuckets;
@@ -142,6 +143,7 @@ impl RequestState {
         mut records: Vec<Record>,
         mutated: usize,
     ) -> Result<Vec<String>, CommandError> {
+        crate::protection::check(&round.image, &records)?;
         let applies = self.mode == Mode::Apply;
         let quota = self.mutation_quota.as_ref().filter(|_| applies && mutated > 0);
         if let Some(Err(error)) = quota.map(|quota| quota.admit(&round.mutation_buckets)) {
@@ -500,12 +502,13 @@ impl Round {
         if records.is_empty() {
             return Ok(());
         }
-        let is_internal_topic =
-            matches!(&records[0], Record::Topic { name, .. } if topic_name::is_internal(name));
-        if mode == Mode::Apply && self.capacity < Capacity::needed_by(&records) && !is_internal_topic {
+        if mode == Mode::Apply
+            && self.capacity < Capacity::needed_by(&records)
+            && !creates_internal_topic(&records)
+        {
             return Err(CommandError::new(ErrorCode::KafkaStorageError, DISK_FULL_MESSAGE));
         }
-        match (self.apply(&records, is_internal_topic, has_quotas, creator), mode) {
+        match (apply(&mut self.image, &self.config, &records, has_quotas, creator, &mut self.work), mode) {
             (Ok(changes), Mode::Apply) => {
                 self.needs_topic_refresh =
                     records.iter().any(|record| matches!(record, Record::BrokerConfig { .. }));
@@ -518,42 +521,6 @@ impl Round {
                 result.map(drop)
             }
         }
-    }
-
-    /// Applies records to the round's image. This happens in place, because copying the paths through the image's
-    /// indexes for each decision would cost more than the decision.
-    fn apply(
-        &mut self,
-        records: &[Record],
-        is_internal_topic: bool,
-        has_quotas: bool,
-        creator: Option<Creator>,
-    ) -> Result<Vec<TopicChange>, CommandError> {
-        let bytes_before = self.image.accounted_bytes();
-        let counts_before = capacity::Counts::of(&self.image);
-        let namespaces_before = self.image.namespaces().clone();
-        let changes = self.image.apply_in_place(records).map_err(|fault| {
-            error!(%fault, "a command produced records that are inconsistent with the metadata image");
-            CommandError::new(ErrorCode::UnknownServerError, fault.to_string())
-        })?;
-        self.work += work_of(&changes);
-        namespaces::check_isolation(&self.image, &namespaces_before, records)?;
-        if has_quotas {
-            namespaces::check_quotas(&self.image, &namespaces_before, records, &changes)?;
-        }
-        capacity::check_queues(&self.image, &self.config, counts_before, records)?;
-        if let Some(creator) = creator {
-            shares::check(&self.image, &self.config, counts_before, creator, &changes)?;
-        }
-        let limit = capacity::metadata_bytes_limit(&self.image, &self.config);
-        if self.image.accounted_bytes() > limit.max(bytes_before) && !is_internal_topic {
-            let text = format!(
-                "Names, configuration and quotas in the metadata have a hard limit of {limit} bytes. Delete \
-                 topics or configuration overrides first."
-            );
-            return Err(CommandError::new(ErrorCode::PolicyViolation, text));
-        }
-        Ok(changes)
     }
 
     /// Restores the image that results from the accepted batches. The savepoint advances, so no batch is applied
@@ -578,6 +545,59 @@ impl Round {
         self.refresh_steps += 1;
         self.image.has_stale_topics()
     }
+}
+
+/// Returns the image that `records` would produce, with its changed topics.
+///
+/// # Errors
+/// Fails if the records violate a limit, a quota or a protection, as they would when a client's command returns them.
+pub fn preview(context: &mut CommandContext<'_>, records: &[Record]) -> Result<ImageDelta, CommandError> {
+    context.require_version(records)?;
+    crate::protection::check(context.image, records)?;
+    let mut image = context.image.clone();
+    let changes = apply(&mut image, context.config, records, true, None, &mut context.work)?;
+    Ok(ImageDelta { image, changes })
+}
+
+fn creates_internal_topic(records: &[Record]) -> bool {
+    matches!(records.first(), Some(Record::Topic { name, .. }) if topic_name::is_internal(name))
+}
+
+/// Applies records and checks the limits. This happens in place, because copying the paths through the image's indexes
+/// for each decision would cost more than the decision.
+fn apply(
+    image: &mut MetadataImage,
+    config: &BrokerConfig,
+    records: &[Record],
+    has_quotas: bool,
+    creator: Option<Creator>,
+    work: &mut u64,
+) -> Result<Vec<TopicChange>, CommandError> {
+    let bytes_before = image.accounted_bytes();
+    let counts_before = capacity::Counts::of(image);
+    let namespaces_before = image.namespaces().clone();
+    let changes = image.apply_in_place(records).map_err(|fault| {
+        error!(%fault, "a command produced records that are inconsistent with the metadata image");
+        CommandError::new(ErrorCode::UnknownServerError, fault.to_string())
+    })?;
+    *work += work_of(&changes);
+    namespaces::check_isolation(image, &namespaces_before, records)?;
+    if has_quotas {
+        namespaces::check_quotas(image, &namespaces_before, records, &changes)?;
+    }
+    capacity::check_queues(image, config, counts_before, records)?;
+    if let Some(creator) = creator {
+        shares::check(image, config, counts_before, creator, &changes)?;
+    }
+    let limit = capacity::metadata_bytes_limit(image, config);
+    if image.accounted_bytes() > limit.max(bytes_before) && !creates_internal_topic(records) {
+        let text = format!(
+            "Names, configuration and quotas in the metadata have a hard limit of {limit} bytes. Delete \
+             topics or configuration overrides first."
+        );
+        return Err(CommandError::new(ErrorCode::PolicyViolation, text));
+    }
+    Ok(changes)
 }
 
 /// Terminates the process if it is unknown what the next startup will find on disk. Clients see their

@@ -26,6 +26,7 @@ pub mod membership;
 pub mod metadata_log;
 pub mod mutation_quota;
 pub mod placement;
+pub mod protection;
 mod published;
 mod random;
 mod reconciler;
@@ -55,6 +56,7 @@ use tracing::{info, warn};
 use wire::kafka::{ErrorCode, Str};
 
 use command::{Command, CommandError, Mode, Outcomes};
+pub use controller::preview;
 use controller::{ClusterState, Controller, PendingResponses, Proposal};
 use limits::{REQUESTS_MAX, UPDATES_MAX};
 use metadata_log::{LogItem, MetadataLog, MetadataLogError};

@@ -10,6 +10,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_controller::commands::messaging::{ChangeDefinitions, Effect, VhostChange, find_vhost};
+use broker_controller::protection;
 use broker_metadata::access::{Authority, ForwardId, QueueOperation, VhostAction, audit};
 use broker_metadata::messaging::arguments::{
     ALTERNATE_EXCHANGE, DEAD_LETTER_EXCHANGE, PLAIN, SUBSCRIPTION, Subject, check_table, precondition_failed,
@@ -218,9 +219,37 @@ pub async fn purge_queue(messaging: &Rc<Messaging>, client: &Client, name: &str)
             format!("queue.purge not supported by stream queues {}", Subject::queue(&queue.vhost, name));
         return Err(ReplyCode::NotImplemented.because(reason));
     }
+    let image = messaging.context.shard.image();
+    if queue.topic().is_some_and(|topic| image.is_backlog_protected(&queue.group(), &topic)) {
+        return Err(precondition_failed(if image.is_queue_protected(&queue) {
+            protection::queue_error(&queue, "be purged").message
+        } else {
+            "a purge would trim the queue's source, which is protected; run `corelane topic unprotect` first"
+                .to_owned()
+        }));
+    }
+    drop(image);
     let count = host::purge(messaging, &queue).await?;
     audit_queue(client, "purged", &queue);
     Ok(to_count(count))
+}
+
+/// Sets whether a queue is protected against deletion. This needs the permission to delete it.
+pub async fn protect_queue(
+    messaging: &Rc<Messaging>,
+    client: &Client,
+    name: &str,
+    is_protected: bool,
+) -> Result {
+    client.authorize_queue(messaging, QueueOperation::Delete, name)?;
+    let queue = client.find_queue(messaging, name)?;
+    if is_protected && queue.topic().is_none() {
+        let subject = Subject::queue(&queue.vhost, name);
+        return Err(precondition_failed(format!("{subject} is temporary, so it cannot be protected")));
+    }
+    commit(messaging, Some(&client.user), &queue.vhost, VhostChange::Protect(queue.id, is_protected))
+        .await
+        .map(drop)
 }
 
 /// Serves `queue.bind` and `exchange.bind`.

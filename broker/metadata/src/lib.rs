@@ -26,6 +26,7 @@ mod override_sets;
 pub mod packing;
 pub mod partition;
 mod persistent_map;
+mod protection;
 pub mod quota_buckets;
 pub mod reassignment;
 pub mod records;

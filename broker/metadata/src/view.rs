@@ -122,6 +122,18 @@ impl AccessError {
         message: "A share group cannot consume a view. Subscribe to its source (view.source) instead, and set \
                   share.filter on the group.",
     };
+    /// The operation would delete a protected topic or its records.
+    pub const PROTECTED_TOPIC: AccessError = AccessError {
+        code: ErrorCode::PolicyViolation,
+        message: "The topic or one of its queues is protected against deletion. Run `corelane topic unprotect` or \
+                  `corelane queue unprotect` first.",
+    };
+    /// The operation would delete a protected group, its offsets or its backlog.
+    pub const PROTECTED_GROUP: AccessError = AccessError {
+        code: ErrorCode::PolicyViolation,
+        message: "The group or its backlog is protected against deletion. Unset deletion.protection first, for \
+                  example with `corelane queue unprotect`.",
+    };
     const SYSTEM_DELAYS: AccessError = AccessError {
         code: ErrorCode::InvalidTopicException,
         message: "The topic holds the messages of the exchange amq.delayed. Only the broker writes to it.",
@@ -177,7 +189,11 @@ impl<'a> View<'a> {
         if id.starts_with(GROUP_PREFIX) || id.starts_with(POP_QUEUE_PREFIX) {
             return Err(AccessError::GROUP);
         }
-        self.check(access, Resource::Group, id, AccessError::GROUP)
+        self.check(access, Resource::Group, id, AccessError::GROUP)?;
+        if access == Access::Delete && self.image.is_group_protected(id) {
+            return Err(AccessError::PROTECTED_GROUP);
+        }
+        Ok(())
     }
 
     /// Authorizes an operation on a transactional id.
@@ -311,6 +327,9 @@ impl<'a> View<'a> {
         }
         if operation == Operation::Write && self.image.holds_system_delays(topic) {
             return Err(AccessError::SYSTEM_DELAYS);
+        }
+        if operation == Operation::DeleteRecords && self.image.is_topic_protected(topic) {
+            return Err(AccessError::PROTECTED_TOPIC);
         }
         Ok(topic)
     }

@@ -18,6 +18,7 @@ crate::operations! {
     "backup/cancel": Cancel => Canceled;
     "backup/export": Export => Vec<String>;
     "backup/import": Import => Option<Imported>;
+    "backup/apply": Apply => Applied;
 }
 
 /// Describes the schedule and the latest operations.
@@ -77,6 +78,13 @@ pub struct Restore {
     /// Settings that replace those of the restored topics.
     #[serde(default)]
     pub configs: BTreeMap<String, String>,
+    /// The virtual host and the name of an AMQP queue, whose topic is restored in place of `topics`.
+    pub queue: Option<(String, String)>,
+    /// The name that the only selected topic or queue gets.
+    pub new_name: Option<String>,
+    /// If not empty, only the offsets of these groups are restored, on topics that exist.
+    #[serde(default)]
+    pub offsets_of: Vec<String>,
 }
 
 /// Cancels the running operation.
@@ -95,6 +103,64 @@ pub struct Import {
     /// Whether to change nothing, and only fail if a definition is malformed.
     #[serde(default)]
     pub parse_only: bool,
+}
+
+/// Creates, changes and deletes definitions in the given order, and stops at the first change that fails.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Apply {
+    /// The changes.
+    pub changes: Vec<Change>,
+    /// Whether to change nothing, and only report what each change would do, and in which order to request them.
+    pub dry_run: bool,
+}
+
+/// One element of an [`Apply`].
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Change {
+    /// The definition, in the form of an [`Export`].
+    pub definition: Value,
+    /// Whether to delete it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub delete: bool,
+    /// The highest [`Losses::count`] that the client accepts.
+    #[serde(default)]
+    pub losses_max: usize,
+}
+
+/// The result of an [`Apply`].
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Applied {
+    /// The position of each change in the request with its outcome, in the order of execution.
+    pub steps: Vec<(usize, ChangeOutcome)>,
+    /// The forwards that the changes of a dry run would pause.
+    pub paused: Vec<String>,
+}
+
+/// What became of a [`Change`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ChangeOutcome {
+    /// It was made.
+    Changed(Losses),
+    /// The cluster was already as requested.
+    Unchanged,
+    /// The definition was not deleted, for this reason.
+    Kept(String),
+    /// It was not made, for this reason.
+    Rejected(String),
+    /// Its commit has failed for this reason, and may still take effect.
+    Unconfirmed(String),
+    /// It was not attempted, because an earlier change has failed.
+    Skipped,
+}
+
+/// The topics, queues and other holders of messages that can lose some through a change.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Losses {
+    /// Their number.
+    pub count: usize,
+    /// The first few, each with the cause.
+    pub examples: Vec<String>,
 }
 
 /// The schedule of backups and the latest operations.
@@ -135,6 +201,9 @@ pub struct OperationStatus {
     pub total_bytes: u64,
     /// Why it failed, or why it is being retried.
     pub error: Option<String>,
+    /// Which queues and offsets a restore of some topics has brought back or left out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }
 
 /// The state of an operation.

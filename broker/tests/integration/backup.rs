@@ -1,6 +1,7 @@
 //! Tests the contents of cluster backups and definitions files.
 
 mod faults;
+mod mistakes;
 
 use testkit::backups::{dump, produce};
 use testkit::{Bucket, Cli, Cluster, LONG_TIMEOUT, PASSWORD, eventually_within};

@@ -13,6 +13,7 @@ use crate::create::cut::{self, Deferring, Wanted};
 use crate::create::upload;
 use crate::error::{Result, failed};
 use crate::job::{Job, JobSlot, Report};
+use crate::restore::groups::SetOffsets;
 use crate::{restore, state};
 
 broker_operations::operations! {
@@ -62,6 +63,7 @@ pub(crate) fn register(context: &Context) {
     context.operations.serve_peers(bind(&slot, resume_commits));
     context.operations.serve_peers(bind(&slot, poll_upload));
     context.operations.serve_peers(bind(&slot, poll_fill));
+    context.operations.serve_peers(set_offsets);
 }
 
 /// Passes the shard's job slot to a handler.
@@ -103,6 +105,11 @@ async fn poll_fill(slot: JobSlot, context: Rc<Context>, request: Fill) -> Reply<
     let job = Job::find(&slot, &running).unwrap_or_else(|| Job::begin(&context, &slot, running));
     // After a failure, the next call starts a new job.
     Ok(job.poll(restore::fill::run(context, Rc::clone(&job))).inspect_err(|_| drop(slot.take()))?)
+}
+
+async fn set_offsets(caller: Caller, request: SetOffsets) -> Reply<Option<String>> {
+    running(&caller.context, request.token)?;
+    Ok(restore::groups::set_offsets(&caller.context, request).await?)
 }
 
 /// Returns the running operation, if the driver with `token` still owns it.

@@ -35,7 +35,7 @@ pub(crate) async fn run(context: Rc<Context>, job: Rc<Job>) -> Result<Vec<String
     let (filler, mut replicas) = (Filler { context, job, source, created_ms: index.created_ms }, Vec::new());
     for key in &index.partitions {
         let page = StoredPartition::read_page(&filler.source, key).await?.into_iter();
-        replicas.extend(page.filter_map(|stored| Some((filler.local_log(&stored)?, stored))));
+        replicas.extend(page.filter_map(|stored| Some((filler.local_log(&arguments, &stored)?, stored))));
     }
     filler.job.advance(Progress::expected(replicas.iter().map(|(_, stored)| stored.bytes).sum()));
     let tasks = replicas.iter().map(async |(log, stored)| {
@@ -51,9 +51,11 @@ pub(crate) async fn run(context: Rc<Context>, job: Rc<Job>) -> Result<Vec<String
 }
 
 impl Filler {
-    fn local_log(&self, stored: &StoredPartition) -> Option<LogId> {
+    fn local_log(&self, arguments: &Arguments, stored: &StoredPartition) -> Option<LogId> {
         let image = self.context.shard.image();
-        let topic = image.topic(&stored.topic).filter(|topic| topic.config.is_restoring())?;
+        let topic = image
+            .topic(arguments.restored_name(&stored.topic)?)
+            .filter(|topic| topic.config.is_restoring())?;
         Some(image.replica_at(topic.partition(stored.index)?, self.context.shard.index)?.log)
     }
 

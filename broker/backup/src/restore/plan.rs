@@ -1,16 +1,18 @@
 //! Decides what a restore includes, and how its topics are created.
 
 use broker_bucket::Bucket;
-use broker_config::topic_config::{self, MIRROR_SOURCE};
+use broker_config::topic_config::{self, DELETION_PROTECTION, MIRROR_SOURCE};
 use broker_controller::command::{CommandContext, Decision, Mode};
 use broker_filter::regex::NameRegex;
 use broker_metadata::image::MetadataImage;
 use broker_metadata::records::Record;
 use broker_metadata::session::Session;
 use broker_metadata::topic_name;
+use broker_metadata::version::RESTORED_READERS;
 use broker_server::context::Context;
 use wire::kafka::Uuid;
 
+use super::selection;
 use crate::admin::Arguments;
 use crate::definitions::import::{self, Outcome};
 use crate::definitions::{Definition, TopicDefinition, export};
@@ -31,15 +33,29 @@ pub(crate) async fn validate(context: &Context, source: &Bucket, arguments: &mut
     let in_use = image
         .topics()
         .find(|topic| !topic.internal || topic.name.as_str() == topic_name::MQTT_SESSIONS_TOPIC);
-    arguments.topics_only = in_use.is_some() || backup.cluster == image.cluster_id().as_str();
-    if arguments.topics_only && arguments.topics.is_none() {
+    let is_selective =
+        arguments.queue.is_some() || arguments.new_name.is_some() || !arguments.offsets_of.is_empty();
+    arguments.topics_only = is_selective || in_use.is_some() || backup.cluster == image.cluster_id().as_str();
+    arguments.with_readers = arguments.topics_only && RESTORED_READERS.is_open(image);
+    if is_selective && !arguments.with_readers {
+        return Err(failed(format!(
+            "{} requires cluster version {}. Run `corelane cluster upgrade` first.",
+            RESTORED_READERS.feature, RESTORED_READERS.version
+        )));
+    }
+    if arguments.topics_only && !arguments.with_readers {
+        arguments
+            .notes
+            .push("queues and offsets are restored only after `corelane cluster upgrade`".to_owned());
+    }
+    if arguments.topics_only && arguments.topics.is_none() && !is_selective {
         let reason = in_use.map_or_else(
             || "has the id of the backup's cluster".to_owned(),
             |topic| format!("has the topic '{}'", topic.name),
         );
         return Err(failed(format!(
-            "A full restore needs a new cluster without topics, but this one {reason}. To add only the records and \
-             settings of some topics, pass --topics."
+            "A full restore needs a new cluster without topics, but this one {reason}. To add only some topics, \
+             pass --topics or --queue."
         )));
     }
     if let Some(node) = image.assignable_nodes().find(|node| node.is_fenced) {
@@ -58,7 +74,14 @@ pub(crate) async fn validate(context: &Context, source: &Bucket, arguments: &mut
     {
         return Err(failed(format!("A restore can change only retention limits. Change {name} afterwards.")));
     }
-    let plan = Plan::new(arguments.clone(), Index::read(source, &backup.root_key()).await?)?;
+    let index = Index::read(source, &backup.root_key()).await?;
+    if arguments.with_readers {
+        selection::resolve(image, source, &index, arguments).await?;
+    }
+    if !arguments.offsets_of.is_empty() {
+        return Plan::new(arguments.clone(), index).map(drop);
+    }
+    let plan = Plan::new(arguments.clone(), index)?;
     if plan.index.enforces_acls && !arguments.topics_only && !image.acls().are_enforced() {
         return Err(failed(
             "The backup's cluster enforced ACLs, but this one would not. Set authorizer.class.name first.",
@@ -100,6 +123,7 @@ impl Plan {
 
     pub(super) fn includes(&self, definition: &Definition) -> bool {
         match definition {
+            Definition::View { .. } if self.arguments.renamed.is_some() => false,
             Definition::Topic(TopicDefinition { name, .. }) | Definition::View { name, .. }
                 if !topic_name::is_internal(name) =>
             {
@@ -117,6 +141,7 @@ impl Plan {
         context: &mut CommandContext<'_>,
         topic: &TopicDefinition,
     ) -> Result<Decision<Outcome>> {
+        let topic = &self.rename(topic);
         let existing = context.image.topic(&topic.name);
         if existing.is_some_and(|existing| existing.config.is_restoring()) {
             return Ok(Decision { records: Vec::new(), response: Outcome::Existed });
@@ -154,6 +179,16 @@ impl Plan {
         Ok(Decision { records, response: Outcome::Created })
     }
 
+    /// Returns a topic with the name that it gets. A copy under another name is not protected.
+    fn rename(&self, topic: &TopicDefinition) -> TopicDefinition {
+        let mut topic = topic.clone();
+        if let Some((_, name)) = &self.arguments.renamed {
+            topic.name.clone_from(name);
+            topic.configs.remove(DELETION_PROTECTION);
+        }
+        topic
+    }
+
     /// Returns the id that a topic must keep, because restored offsets and queues refer to it.
     fn original_id(&self, topic: &TopicDefinition) -> Option<Uuid> {
         let is_referenced = !self.arguments.topics_only && !topic_name::has_coordinator(&topic.name);
@@ -166,7 +201,7 @@ impl Plan {
             |id: Uuid| image.remote().current.range((id.0, 0)..=(id.0, i32::MAX)).next().is_some();
         if image.has_topic(name) {
             Err(failed(format!(
-                "Topic '{name}' already exists. Stop its clients and delete it, or leave it out with --topics."
+                "Topic '{name}' already exists. Pass --as with a name that is free, or leave it out with --topics."
             )))
         } else if self.original_id(topic).is_some_and(has_pointers) {
             Err(failed(format!(

@@ -65,7 +65,9 @@ async fn find_partitions(driver: &Driver, source: &Bucket, index: &Index) -> Res
     let (image, mut found) = (driver.context.shard.image(), Vec::new());
     for key in &index.partitions {
         found.extend(StoredPartition::read_page(source, key).await?.into_iter().filter_map(|stored| {
-            let topic = image.topic(&stored.topic).filter(|topic| topic.config.is_restoring())?;
+            let topic = image
+                .topic(driver.arguments.restored_name(&stored.topic)?)
+                .filter(|topic| topic.config.is_restoring())?;
             let partition = (topic.id.0, stored.index);
             Some(Tiered { partition, stored: stored.tier?, dir: partition_dir(&image, &partition) })
         }));

@@ -96,7 +96,7 @@ impl Command for AlterConfigs {
             ConfigChange::Incremental(operations) => {
                 apply_operations(&resource, context.image, &current, operations)?
             }
-            ConfigChange::Replace(configs) => replace_all(&resource, configs)?,
+            ConfigChange::Replace(configs) => replace_all(&resource, &current, configs)?,
         };
         updated.retain(|name, value| !resource.has_read_only_value(context, name, value));
         for (name, value) in &updated {
@@ -454,7 +454,11 @@ fn operation_name(operation: i8, name: &str) -> String {
     format!("{verb} of {name}")
 }
 
-fn replace_all(resource: &Resource<'_>, configs: &[(Str, Option<Str>)]) -> Result<Overrides, CommandError> {
+fn replace_all(
+    resource: &Resource<'_>,
+    current: &Overrides,
+    configs: &[(Str, Option<Str>)],
+) -> Result<Overrides, CommandError> {
     let mut updated = Overrides::new();
     for (name, value) in configs {
         let definition = resource.definition(name)?;
@@ -467,6 +471,10 @@ fn replace_all(resource: &Resource<'_>, configs: &[(Str, Option<Str>)]) -> Resul
             let text = format!("Error due to duplicate config keys : {}", name.as_str());
             return Err(CommandError::new(ErrorCode::InvalidRequest, text));
         }
+    }
+    // A client that does not know about the protection must not lift it.
+    if let Some((name, value)) = current.get_key_value(topic_config::DELETION_PROTECTION) {
+        updated.entry(name.clone()).or_insert_with(|| value.clone());
     }
     Ok(updated)
 }

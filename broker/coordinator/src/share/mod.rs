@@ -17,6 +17,7 @@
 
 pub mod limits;
 mod records;
+pub mod replay;
 pub mod runtime;
 pub mod runtimes;
 mod state;

@@ -171,6 +171,11 @@ impl ShareState {
         self.entries.range(range).map(|(key, entry)| (*key, entry))
     }
 
+    /// Returns the current chain of each entry that has one.
+    pub(super) fn into_chains(self) -> Vec<(PartitionId, Bytes)> {
+        self.entries.into_iter().filter_map(|(key, entry)| Some((key, entry.current?.bytes.into()))).collect()
+    }
+
     /// Returns the record at `index` among those that reproduce an entry, or `None` after the last.
     pub(super) fn snapshot_record(&self, key: PartitionId, index: usize) -> Option<Record> {
         let (entry, part_bytes) = (self.entries.get(&key)?, PART_BYTES_MAX.count());

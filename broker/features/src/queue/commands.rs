@@ -145,6 +145,13 @@ async fn apply(features: &Rc<Features>, owner: &Owner, group: &Str, command: Que
             match owner.queue(group) {
                 Some(queue) if queue.machine.borrow().stamp() == stamp => {}
                 Some(queue) => {
+                    // The queues of a mirror follow those of its source.
+                    if offset > queue.machine.borrow().start_offset()
+                        && !partition.is_mirror()
+                        && features.context.shard.image().is_backlog_protected(group, &partition.id.topic)
+                    {
+                        return Err(ErrorCode::PolicyViolation);
+                    }
                     count_skipped(&queue, Reason::Purged, offset);
                     create(stamp, offset);
                 }

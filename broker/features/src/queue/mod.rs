@@ -40,6 +40,7 @@ mod reclaim;
 pub(crate) mod record_state;
 mod registration;
 pub mod retention;
+pub mod saved;
 pub mod sessions;
 pub(crate) mod share_coordinator;
 pub mod stall;

@@ -385,7 +385,7 @@ impl Owner {
 }
 
 /// Applies a write in steps, because a snapshot can have a million ranges.
-async fn apply_yielding(stored: &mut StoredState, write: &[u8]) -> Result<(), DecodeError> {
+pub(super) async fn apply_yielding(stored: &mut StoredState, write: &[u8]) -> Result<(), DecodeError> {
     let mut pending = stored.begin_write(write, clock())?;
     loop {
         reactor::yield_if_needed().await;
@@ -408,6 +408,6 @@ pub(super) fn spawn(name: &'static str, task: impl Future<Output = ()> + 'static
     reactor::spawn_in_group(SchedulingGroup::SYSTEM, Priority::Latency, name, task).detach();
 }
 
-fn clock() -> Clock {
+pub(super) fn clock() -> Clock {
     Clock { now_ms: now_ms(), wall_ms: reactor::wall_clock_ms() }
 }

@@ -166,7 +166,7 @@ async fn ensure_coordinator(context: &Context, partition: PartitionId) -> Result
 }
 
 /// Splits a chain into its writes, without the last if that is incomplete.
-fn split_writes(mut chain: Bytes) -> Vec<Bytes> {
+pub(super) fn split_writes(mut chain: Bytes) -> Vec<Bytes> {
     let next = || {
         let length = chain.try_get_u32().ok()? as usize;
         (length <= chain.len()).then(|| chain.split_to(length))

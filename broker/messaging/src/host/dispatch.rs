@@ -420,7 +420,8 @@ impl Dispatcher<'_> {
         {
             return;
         }
-        if self.store.has_paused_backlog() || self.host.intents.has_unfinished() {
+        let is_protected = self.messaging.context.shard.image().is_queue_protected(&self.host.queue());
+        if is_protected || self.store.has_paused_backlog() || self.host.intents.has_unfinished() {
             return self.host.state.borrow_mut().lifetime.keep_until(reactor::now() + HOST_RETRY_PAUSE_MAX);
         }
         if self.is_needed_for_dead_letters() {

@@ -194,7 +194,12 @@ impl QueueDefinition {
 
     /// Returns the share group that holds the state of a stored queue.
     pub fn group(&self) -> Str {
-        format!("{GROUP_PREFIX}.{}", self.id).into()
+        Self::group_of(self.id)
+    }
+
+    /// Like [`Self::group`], for the queue with this ID.
+    pub fn group_of(id: Uuid) -> Str {
+        format!("{GROUP_PREFIX}.{id}").into()
     }
 
     /// Returns whether this is the delay queue of [`SYSTEM_DELAYS`].

@@ -210,7 +210,7 @@ fn failure(error: AccessError, object: &str) -> Failure {
         ErrorCode::UnknownTopicOrPartition | ErrorCode::UnknownTopicId => {
             (response_code::TOPIC_NOT_EXIST, format!("{object} does not exist"))
         }
-        ErrorCode::InvalidTopicException => {
+        ErrorCode::InvalidTopicException | ErrorCode::PolicyViolation => {
             (response_code::NO_PERMISSION, format!("{object}: {}", error.message))
         }
         _ => (response_code::NO_PERMISSION, format!("access to {object} is denied; see `corelane user can`")),

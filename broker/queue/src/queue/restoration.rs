@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::{Entry, Queue, State};
+use super::{Entry, Queue, Stamp, State};
 use crate::range_map::ALL;
 
 impl Queue {
@@ -59,6 +59,17 @@ impl Queue {
             State::Archiving(_) => {}
         });
         is_complete
+    }
+
+    /// Forgets whatever refers to other logs, so that the queue can continue on a copy of its partition. The records
+    /// of unfinished commits and transfers stay unfinished.
+    pub fn detach(&mut self) {
+        self.stamp = Stamp::default();
+        self.abandon_transfer();
+        let keys: Vec<_> = self.intents().map(|(key, _)| key).collect();
+        for key in keys {
+            self.set_intent(key, &[], None);
+        }
     }
 
     /// Ends all locks as a failover does. The deliveries have not failed, so no record dies of its limit.

@@ -2,6 +2,8 @@
 
 import time
 
+import pika
+
 from testkit.amqp10 import Management
 from testkit.amqp10_types import Array, Composite, Encoded, UInt, ULong, encode
 from testkit.cases import corelane_only, quote, slow
@@ -43,6 +45,18 @@ class ManagementLinks(Amqp10Test):
         self.assertEqual(self.expect(200, "DELETE", f"{self.queue}/messages"), {"message_count": 2})
         self.send(self.queue, b"c")
         self.assertEqual([self.expect(200, "DELETE", self.queue)["message_count"] for _ in range(2)], [1, 0])
+
+    @corelane_only
+    def test_protected_queue_is_neither_purged_nor_deleted(self):
+        self.expect(201, "PUT", self.queue, {})
+        self.send(self.queue, b"a")
+        self.api("PUT", f"queues/%2F/{quote(self.name)}/protection")
+        for path in self.queue, f"{self.queue}/messages":
+            self.assertIn("is protected", self.expect(409, "DELETE", path))
+        for request in self.channel().queue_delete, self.channel().queue_purge:
+            self.assertRaisesRegex(pika.exceptions.ChannelClosedByBroker, "406.*is protected", request, self.name)
+        self.api("DELETE", f"queues/%2F/{quote(self.name)}/protection")
+        self.assertEqual(self.expect(200, "DELETE", self.queue)["message_count"], 1)
 
     def test_bindings_are_deleted_by_their_locations(self):
         self.expect(201, "PUT", self.queue, {"exclusive": True})

@@ -64,6 +64,20 @@ class Topics(RocketMqTest):
             client.call(code, topic=topic).ok()
             self.assert_code(client.route(topic), route)
 
+    def test_protection_rejects_deletions_and_purges(self):
+        topic, client = self.create_topic(), self.client()
+        client.send_batch(topic, "a", "b").ok()
+        self.eventually(lambda: client.pop(self.group, topic, pollTime=1000).popped, "a pop")
+        self.broker.cli("queue", "protect", self.group)
+        for code, fields in [
+            (DELETE_TOPIC, {"topic": topic}),
+            (DELETE_GROUP, {"groupName": self.group, "cleanOffset": True}),
+            (RESET_OFFSET, {"topic": topic, "group": self.group, "timestamp": -1, "isForce": True}),
+        ]:
+            self.assertIn("protected", client.call(code, **fields).remark)
+        self.assertIn("protected", self.broker.cli("queue", "purge", self.group, "--yes", check=False))
+        self.assertEqual(client.query_offset(self.group, topic)["offset"], 0)
+
     def test_pending_timer_is_not_lag(self):
         topic, client = self.create_topic(), self.client()
         for properties in {}, {"DELAY": 18}:

@@ -18,6 +18,15 @@ class Headers(StompTest):
         self.client().send(self.topic, "kept")
         self.assertEqual([subscribe(it).bodies(1) for it in "ab"], [["kept"]] * 2)
 
+    def test_unsubscribing_keeps_a_protected_subscription(self):
+        headers = {"durable": "true", "x-queue-name": (name := self.unique("audit"))}
+        client = self.client().subscribe(self.topic, **headers)
+        self.broker.cli("queue", "protect", name)
+        client.write("UNSUBSCRIBE", id="s", durable="true", receipt="r")
+        client.error()
+        self.client().send(self.topic, "kept")
+        self.assertEqual(self.client().subscribe(self.topic, **headers).bodies(1), ["kept"])
+
     def test_message_is_delayed_or_expires(self):
         client = self.client().send(self.queue, "expired", expires=int(time.time() * 1000) - 1000)
         client.send(self.queue, "now").send(self.queue, "later", AMQ_SCHEDULED_DELAY=300).send(self.queue, "next")

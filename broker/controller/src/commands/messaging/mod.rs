@@ -67,6 +67,8 @@ pub enum VhostChange {
     DeclareQueue(QueueDeclaration),
     /// Deletes the queue with this ID if it exists.
     DeleteQueue(Uuid),
+    /// Sets whether the stored queue with this ID, if it exists, is protected against deletion.
+    Protect(Uuid, bool),
     /// Turns on deduplication in the topic of the queue with this ID, if that exists.
     Deduplicate(Uuid),
     /// Adds a binding to an exchange or a stored queue unless it exists.
@@ -193,6 +195,7 @@ impl VhostChange {
                     Effect::Done,
                 ))
             }
+            Self::Protect(id, is_protected) => vhosts::protect_queue(context, vhost, *id, *is_protected),
             Self::Deduplicate(id) => {
                 Ok((Vec::from_iter(topics::deduplication_record(context.image, *id)), Effect::Done))
             }

@@ -23,11 +23,13 @@ use crate::random;
 pub(crate) fn transient_removals(image: &MetadataImage) -> Vec<Record> {
     let mut records = Vec::new();
     for vhost in image.messaging().vhosts().filter(|_| image.registrations().is_none()) {
-        let queues = vhost.queues.values().filter(|queue| !queue.is_durable);
+        let queues =
+            vhost.queues.values().filter(|queue| !queue.is_durable && !image.is_queue_protected(queue));
         records.extend(queues.flat_map(|queue| topics::removal_records(queue)));
         let exchanges = vhost.exchanges.values().filter(|exchange| {
             !exchange.is_durable
                 && exchange.is_auto_delete
+                && !exchange.delay_queue.as_ref().is_some_and(|queue| image.is_queue_protected(queue))
                 && vhost.bindings.with_source(&exchange.name).next().is_none()
         });
         records.extend(exchanges.flat_map(|exchange| exchange_removal(vhost, exchange)));

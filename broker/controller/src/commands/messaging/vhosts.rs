@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use broker_config::topic_config::DELETION_PROTECTION;
 use broker_metadata::access::{Action, Actor, VhostAction};
 use broker_metadata::image::MetadataImage;
 use broker_metadata::messaging::arguments::{check_name, precondition_failed};
@@ -12,10 +13,14 @@ use broker_metadata::records::Record;
 use broker_metadata::records::messaging::MessagingRecord;
 use broker_metadata::view::Access;
 use wire::amqp::{Exception, ReplyCode};
+use wire::kafka::Uuid;
 
 use super::{Effect, Planned, topics};
 use crate::command::CommandContext;
-use crate::limits::{ATTRIBUTES_BYTES_MAX, POLICIES_PER_VHOST_MAX, QUEUES_DELETED_PER_STEP, VHOSTS_MAX};
+use crate::limits::{
+    ATTRIBUTES_BYTES_MAX, CONFIGURED_GROUPS_MAX, POLICIES_PER_VHOST_MAX, QUEUES_DELETED_PER_STEP, VHOSTS_MAX,
+};
+use crate::protection;
 
 pub(super) fn put(image: &MetadataImage, name: &str, attributes: &VhostAttributes) -> Planned {
     check_name("the vhost name", name)?;
@@ -46,8 +51,12 @@ pub(super) fn put(image: &MetadataImage, name: &str, attributes: &VhostAttribute
 /// revoked in the first step, so that clients stop declaring queues.
 pub(super) fn delete(context: &CommandContext<'_>, vhost: &Vhost) -> Planned {
     check_denials(context, Access::Delete, vhost.queues.values())?;
-    let delay_queues = vhost.exchanges.values().filter_map(|exchange| exchange.delay_queue.as_ref());
-    let mut queues = vhost.queues.values().chain(delay_queues);
+    let delay_queues = || vhost.exchanges.values().filter_map(|exchange| exchange.delay_queue.as_ref());
+    // Otherwise the deletion would stop halfway, at the step with the protected queue.
+    for queue in vhost.queues.values().chain(delay_queues()) {
+        protection::check_queue(context.image, queue)?;
+    }
+    let mut queues = vhost.queues.values().chain(delay_queues());
     let step = queues.by_ref().take(QUEUES_DELETED_PER_STEP);
     let mut records: Vec<_> = step.flat_map(|queue| topics::removal_records(queue)).collect();
     if queues.next().is_none() {
@@ -61,6 +70,30 @@ pub(super) fn delete(context: &CommandContext<'_>, vhost: &Vhost) -> Planned {
         })
     }));
     Ok((records, Effect::Partial))
+}
+
+pub(super) fn protect_queue(
+    context: &CommandContext<'_>,
+    vhost: &Vhost,
+    id: Uuid,
+    is_protected: bool,
+) -> Planned {
+    let image = context.image;
+    let queue = image.messaging().queue_by_id(&id).filter(|queue| queue.vhost == vhost.name);
+    let Some(queue) = queue.filter(|queue| image.is_queue_protected(queue) != is_protected) else {
+        return Ok((Vec::new(), Effect::Done));
+    };
+    check_denials(context, Access::AlterConfigs, std::iter::once(queue))?;
+    let (name, value) = (DELETION_PROTECTION.to_owned(), is_protected.then(|| true.to_string()));
+    let record = if let QueueStorage::Topic(topic) = queue.storage {
+        Record::TopicConfig { topic: topic.0, name, value }
+    } else if is_protected && image.configured_groups().len() >= CONFIGURED_GROUPS_MAX {
+        let reason = format!("the limit of {CONFIGURED_GROUPS_MAX} groups with settings is reached");
+        return Err(precondition_failed(reason).into());
+    } else {
+        Record::GroupConfig { group: queue.group().to_string(), name, value }
+    };
+    Ok((vec![record], Effect::Done))
 }
 
 pub(super) fn put_policy(context: &mut CommandContext<'_>, vhost: &Vhost, policy: &Policy) -> Planned {
@@ -125,6 +158,12 @@ fn retention_changes(
     context.work += (vhost.queues.size() + vhost.exchanges.size()) as u64;
     let mut changed = vhost.clone().set_policy(name, policy).map_err(precondition_failed)?;
     check_denials(context, Access::AlterConfigs, changed.iter())?;
+    for after in &changed {
+        if let Some(before) = vhost.queues.get(&after.name) {
+            protection::check_limits(context.image, before, &after.settings)
+                .map_err(|error| precondition_failed(error.message))?;
+        }
+    }
     // The topic that `x-source` names has other readers, and keeps its own retention.
     changed.retain(|queue| matches!(queue.storage, QueueStorage::Topic(_)));
     changed.retain(|after| {

@@ -110,6 +110,13 @@ pub(super) async fn purge(call: &Call<'_>, vhost: &str, name: &str) -> Result {
     Ok(Response::no_content())
 }
 
+/// Sets whether a queue is protected against deletion. RabbitMQ lacks this path.
+pub(super) async fn protect(call: &Call<'_>, vhost: &str, name: &str, is_protected: bool) -> Result {
+    find(call, vhost, name)?;
+    declare::protect_queue(call.messaging, &*call.client(vhost)?, name, is_protected).await?;
+    Ok(Response::no_content())
+}
+
 pub(super) async fn list_consumers(call: &Call<'_>, vhost: Option<&str>) -> Result {
     let queues = of_vhosts(call, &call.monitored_vhosts(vhost)?).await;
     let reports = complete(gather::queues(call.messaging, &queues).await)?;
@@ -297,6 +304,7 @@ fn describe(
         "policy": queue.settings.policy.as_deref(),
         "durability": topology.durability(queue),
         "replication": topology.replication(queue),
+        "protected": topology.image.is_queue_protected(queue),
         "operator_policy": null,
         "internal": false,
         "effective_policy_definition": policy.map_or(json!({}), |policy| tables::to_json(&policy.definition)),

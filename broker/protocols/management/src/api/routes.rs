@@ -100,6 +100,8 @@ pub(super) fn find<'a>(call: &'a Call<'a>, method: &str, path: &'a [&'a str]) ->
         "PUT", ["queues", vhost, name], None, SMALL => queues::put(call, vhost, name);
         "DELETE", ["queues", vhost, name], None, SMALL => queues::delete(call, vhost, name);
         "DELETE", ["queues", vhost, name, "contents"], None, SMALL => queues::purge(call, vhost, name);
+        "PUT", ["queues", vhost, name, "protection"], None, SMALL => queues::protect(call, vhost, name, true);
+        "DELETE", ["queues", vhost, name, "protection"], None, SMALL => queues::protect(call, vhost, name, false);
         "POST", ["queues", vhost, name, "get"], None, LARGE => messages::get(call, vhost, name);
         "POST", ["queues", vhost, name, "redrive"], None, LARGE => redrive::redrive(call, vhost, name, None);
         "POST", ["queues", vhost, name, "redrive", record], None, LARGE

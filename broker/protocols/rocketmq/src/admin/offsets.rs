@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use broker_metadata::image::Topic;
-use broker_metadata::view::{Access, Operation, TopicRef};
+use broker_metadata::view::{Access, AccessError, Operation, TopicRef};
 use broker_server::join::join_all;
 use serde_json::{Value, json};
 use wire::kafka::Uuid;
@@ -86,6 +86,7 @@ pub(super) async fn reset(data: &Calls, groups: &Calls, request: &Request) -> Ou
     let seek = |_| if time_ms < 0 { Seek::Last } else { Seek::Time(time_ms) };
     let _permit = client.reserve_output(LOOKUP_OUTPUT_BYTES).await?;
     let committed = committed_offsets(groups, client, &group).await?;
+    let is_protected = client.context().shard.image().is_backlog_protected(&group, &topic.id);
     let (mut table, mut offsets) = (Listing::table("offsetTable"), Vec::new());
     for (queue, at) in inspect(data, client, &queues, &seek).await? {
         let offset = match (exact, committed.get(&queue)) {
@@ -99,6 +100,9 @@ pub(super) async fn reset(data: &Calls, groups: &Calls, request: &Request) -> Ou
             (None, Some(current)) if !may_skip => at.offset.min(*current),
             (None, _) => at.offset,
         };
+        if is_protected && committed.get(&queue).is_some_and(|current| offset > *current) {
+            return Err(Failure::system(AccessError::PROTECTED_GROUP.message));
+        }
         table.push(entry(client, name, queue, &offset.into()))?;
         offsets.push((queue, offset));
         reactor::yield_if_needed().await;

@@ -37,6 +37,8 @@ Run the second form on the broker's host, as the broker's user or root.")]
     #[command(after_help = "Examples:
   corelane backup restore --cluster
   corelane backup restore s3://backups/prod --id 12 --topics 'orders|payments'
+  corelane backup restore --cluster --queue invoices --as invoices-restored
+  corelane backup restore --cluster --topics orders --offsets-of billing
   corelane backup restore /backup/monday --data /var/lib/corelane/data")]
     Restore(RestoreArgs),
     /// List cluster backups
@@ -63,12 +65,15 @@ Run the second form on the broker's host, as the broker's user or root.")]
         #[arg(long)]
         no_wait: bool,
     },
-    /// Export topics, settings, users, ACLs, quotas, namespaces and AMQP definitions as JSON, without records
+    /// Export topics, settings, users, ACLs, quotas, namespaces and AMQP definitions for `corelane apply`
     Export {
-        /// File to write, which will contain password hashes [default: standard output]
+        /// File to write, as YAML if its name ends in .yaml and otherwise as JSON [default: standard output]
         file: Option<PathBuf>,
+        /// Leave out the password hashes
+        #[arg(long)]
+        no_secrets: bool,
     },
-    /// Create the definitions in an exported file that do not exist yet
+    /// Create the definitions in an exported file that do not exist yet, and change no others
     Import {
         /// File to read, or - for standard input
         file: PathBuf,
@@ -106,9 +111,21 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "DIR", env = "CORELANE_LOG_DIRS", default_value = "./data")]
     #[arg(value_delimiter = ',')]
     pub data: Vec<PathBuf>,
-    /// Restore only the topics whose whole name matches; a cluster that is in use gets only their records and settings
+    /// Restore only the topics whose whole name matches, with their queues and the offsets of groups that have no members
     #[arg(long, value_name = "REGEX")]
     pub topics: Option<String>,
+    /// Restore only this AMQP queue, with its topic
+    #[arg(long, value_name = "NAME", conflicts_with = "topics")]
+    pub queue: Option<String>,
+    /// Virtual host of --queue [default: /]
+    #[arg(long, value_name = "NAME", requires = "queue")]
+    pub vhost: Option<String>,
+    /// Restore the one selected topic or queue under this name, next to the original
+    #[arg(long = "as", value_name = "NAME")]
+    pub new_name: Option<String>,
+    /// Restore no records, and move this stopped group to its offsets in the backup; can be repeated
+    #[arg(long, value_name = "GROUP", conflicts_with_all = ["queue", "config", "replication_factor"])]
+    pub offsets_of: Vec<String>,
     /// Replicas per partition [default: as in the backup, but at most one per node]
     #[arg(long, alias = "replicas", value_name = "COUNT")]
     pub replication_factor: Option<i16>,
@@ -140,6 +157,9 @@ impl BackupCommand {
             Self::Restore(args) => {
                 selects(&args.source)
                     || args.topics.is_some()
+                    || args.queue.is_some()
+                    || args.new_name.is_some()
+                    || !args.offsets_of.is_empty()
                     || args.replication_factor.is_some()
                     || !args.config.is_empty()
             }

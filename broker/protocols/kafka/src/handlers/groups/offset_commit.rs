@@ -192,6 +192,13 @@ async fn commit(
     };
     let (cancel, canceled) = oneshot::channel();
     let call = pin!(on_coordinator_shard(context, &group, move |owner, runtime| async move {
+        // POP consumers never commit this way, so the request would purge their queues.
+        let id = &task.request.group_id;
+        if owner.shard.with_image(|image| image.is_group_protected(id))
+            && runtime.with_coordinator(|groups, _| groups.pop_queues(id).by_topic().next().is_some())?
+        {
+            return Err(ErrorCode::PolicyViolation);
+        }
         match txn {
             None => runtime.commit(&owner.shard, &caller, task, canceled).await,
             Some(txn) => {

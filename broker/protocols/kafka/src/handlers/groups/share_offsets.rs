@@ -277,6 +277,9 @@ async fn alter_queues(
         match result {
             Ok(Some(stats)) if is_revival => partition.revived_records = stats.revivable.cast_signed(),
             Ok(_) => {}
+            Err(ErrorCode::PolicyViolation) => {
+                *partition = altered_partition(partition.partition_index, Err(AccessError::PROTECTED_GROUP));
+            }
             Err(code) => partition.error_code = code.code(),
         }
     })

@@ -14,9 +14,9 @@ use broker_operations::backup::{
     Browse, Cancel, Check, Create, Delete, List, OperationStatus, Overview, Restore, Started, State, Status,
 };
 use broker_operations::{Operation, to_json};
+use broker_transfer::definitions::export;
 use serde_json::Value;
 
-use super::definitions_file;
 use crate::args::backup::{BackupCommand, RestoreArgs};
 use crate::operation;
 
@@ -46,8 +46,8 @@ pub(crate) fn run(command: &BackupCommand) -> Result<(), CliError> {
             let canceled = wait(operation::call(&Cancel {}, "cancel")?.number)?;
             output::print(&operation_row(&canceled), |_| format!("canceled operation {}\n", canceled.number))
         }
-        BackupCommand::Export { file } => definitions_file::export(file.as_deref()),
-        BackupCommand::Import { file } => definitions_file::import(file),
+        BackupCommand::Export { file, no_secrets } => export::export(file.as_deref(), !no_secrets),
+        BackupCommand::Import { file } => export::import(file),
     }
 }
 
@@ -66,6 +66,9 @@ fn restore_request(args: &RestoreArgs) -> Result<Restore, CliError> {
         topics: args.topics.clone(),
         replication_factor: args.replication_factor,
         configs,
+        queue: args.queue.clone().map(|name| (args.vhost.as_deref().unwrap_or("/").to_owned(), name)),
+        new_name: args.new_name.clone(),
+        offsets_of: args.offsets_of.clone(),
     })
 }
 
@@ -74,10 +77,7 @@ fn perform(
     request: &impl Operation<Response = Started>,
     no_wait: bool,
 ) -> Result<(), CliError> {
-    let Started { number, topics_only, .. } = operation::call(request, &format!("{action} the backup"))?;
-    if topics_only {
-        note("this cluster is not new, so only the records and settings of the topics are restored");
-    }
+    let Started { number, .. } = operation::call(request, &format!("{action} the backup"))?;
     if no_wait {
         return output::print_message(&format!("started operation {number}; see `corelane backup status`"));
     }
@@ -128,6 +128,7 @@ fn fetch_status(kept: &mut Option<Connection>) -> Result<Overview, CliError> {
 
 fn report(finished: &OperationStatus) -> Result<(), CliError> {
     let (action, id) = (finished.operation.as_str(), finished.backup.unwrap_or(0));
+    finished.notes.iter().for_each(|text| note(&output::sanitize(text)));
     if let Some(error) = &finished.error {
         return Err(CliError::Failed(format!("backup {action} failed: {}", output::sanitize(error))));
     }
@@ -135,6 +136,7 @@ fn report(finished: &OperationStatus) -> Result<(), CliError> {
     output::print(&operation_row(finished), |_| match action {
         "create" => format!("created backup {id}: {size}\n"),
         "check" => format!("verified backup {id}: {size}\n"),
+        "restore" if finished.done_bytes == 0 => format!("restored backup {id}\n"),
         "restore" => format!("restored backup {id}: {size} on all replicas together\n"),
         _ => format!("deleted backup {id}\n"),
     })

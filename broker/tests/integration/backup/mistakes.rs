@@ -1,0 +1,142 @@
+//! Tests the recovery from a deletion, a trim and a purge in a cluster that is in use.
+
+use std::process::{Command, Stdio};
+
+use testkit::{Bucket, Cli, Cluster, KillOnDrop, eventually, program};
+
+use super::SETTINGS;
+
+/// Runs a restore, and returns its notes.
+#[track_caller]
+fn restore(cli: &Cli, options: &str) -> String {
+    cli.json(&format!("backup restore --cluster {options}"))["notes"].to_string()
+}
+
+fn take(cli: &Cli, queue: &str) -> String {
+    cli.ok(&format!("queue get {queue} -n 9 --raw")).replace('\n', "")
+}
+
+#[test]
+fn deleted_topics_return_with_their_offsets_and_queues() {
+    let bucket = Bucket::new();
+    let cluster = Cluster::with_bucket(3, &bucket, &[&SETTINGS[..], &["cores=1"]].concat());
+    let cli = cluster.cli();
+    for line in [
+        "topic create jobs -p 1",
+        "queue create workers --topic jobs --delivery-limit 9",
+        "queue create audit --source jobs",
+        "amqp vhost create shop",
+        "amqp exchange declare events --type topic --vhost shop",
+        "queue create in/box --type quorum --vhost shop",
+        "amqp bind events in/box --key mail.* --vhost shop",
+        "amqp publish --vhost shop --queue in/box x",
+        "amqp publish --vhost shop --queue in/box y",
+        "queue get in/box --vhost shop",
+    ] {
+        cli.ok(line);
+    }
+    cli.ok_with_input("produce jobs", "a\nb\nc\nd\n");
+    cli.ok("consume jobs --group readers --count 1");
+    cli.ok("consume jobs --share-group workers --count 2");
+    cli.ok("queue get audit -n 3");
+    cli.ok("queue protect audit");
+    cli.ok("backup create --cluster");
+    for line in [
+        "queue unprotect audit",
+        "queue delete workers -y",
+        "topic delete jobs --force -y",
+        "amqp vhost delete shop -y",
+    ] {
+        cli.ok(line);
+    }
+
+    assert!(restore(&cli, "--topics jobs").contains("AMQP queues: 1; groups with restored offsets: 2"));
+    assert_eq!(cli.ok("consume jobs --group readers --count 3"), "b\nc\nd\n");
+    assert_eq!(cli.ok("consume jobs --share-group workers --count 2"), "c\nd\n");
+    assert!(cli.ok("config get --group workers").contains("share.delivery.count.limit"));
+    assert_eq!(
+        (take(&cli, "audit"), &cli.json("queue describe audit")["protected"]),
+        ("d".into(), &true.into())
+    );
+
+    restore(&cli, "--queue in/box --vhost shop");
+    cli.ok("amqp publish --vhost shop --exchange events --key mail.new z");
+    assert_eq!(cli.json("queue describe in/box --vhost shop")["type"], "quorum");
+    assert_eq!(take(&cli, "in/box --vhost shop"), "yz");
+}
+
+#[test]
+fn copies_undo_a_trim_and_a_purge_without_touching_the_originals() {
+    let bucket = Bucket::new();
+    let cluster = Cluster::with_bucket(1, &bucket, &SETTINGS);
+    let cli = cluster.cli();
+    for (topic, records) in [("orders", "a\nb\n"), ("other", "unrelated\n")] {
+        cli.ok(&format!("topic create {topic} -p 1"));
+        cli.ok_with_input(&format!("produce {topic}"), records);
+    }
+    cli.ok("consume orders --group billing --count 1");
+    cli.ok("queue create mail --type quorum");
+    cli.ok("amqp bind amq.fanout mail");
+    for body in ["x", "y", "z"] {
+        cli.ok(&format!("amqp publish --queue mail {body}"));
+    }
+    cli.ok("queue get mail");
+    cli.ok("backup create --cluster");
+    cli.ok_with_input("produce orders", "c\n");
+    for line in ["topic trim orders --before 2 -y", "topic delete other -y", "queue purge mail -y"] {
+        cli.ok(line);
+    }
+    for (options, error) in [
+        ("--topics orders", "--as"),
+        ("--queue mail", "already exists"),
+        ("--queue missing", "no AMQP queue"),
+        ("--topics o.* --as copy", "has 2"),
+        ("--topics orders --as mail", "already exists"),
+        ("--topics orders --as a/b", "invalid"),
+        ("--topics orders --as __transaction_state", "internal"),
+        ("--offsets-of missing", "No offsets were changed"),
+    ] {
+        let printed = cli.fails(&format!("backup restore --cluster {options}"));
+        assert!(printed.contains(error), "{options}: {printed}");
+    }
+
+    // The backup has another topic with the new name.
+    assert!(restore(&cli, "--topics orders --as other").contains("'billing' was left as it is"));
+    assert_eq!([cli.ok("consume other --exit"), cli.ok("consume orders --exit")], ["a\nb\n", "c\n"]);
+
+    restore(&cli, "--queue mail --as mail-restored");
+    cli.ok("amqp publish --exchange amq.fanout new");
+    cli.ok("redrive --queue mail-restored --to mail");
+    assert_eq!([take(&cli, "mail"), take(&cli, "mail-restored")], ["newyz", ""]);
+}
+
+#[test]
+fn group_in_use_is_moved_only_on_request() {
+    let bucket = Bucket::new();
+    let cluster = Cluster::with_bucket(1, &bucket, &SETTINGS);
+    let cli = cluster.cli();
+    cli.ok("topic create orders other -p 1");
+    cli.ok("queue create workers --topic orders");
+    cli.ok_with_input("produce orders", "a\nb\nc\n");
+    cli.ok("consume orders --group billing --count 1");
+    cli.ok("consume orders --share-group workers --count 2");
+    cli.ok("backup create --cluster");
+    cli.ok("topic delete orders --force -y");
+    let mut command = Command::new(program());
+    command
+        .args(["consume", "other", "--group", "billing", "-s", &cluster.bootstrap()])
+        .stdout(Stdio::null());
+    let member = KillOnDrop(command.spawn().unwrap());
+    let has_member = || cli.json("group describe billing")["members"].get(0).is_some();
+    eventually("the consumer joins", has_member);
+
+    assert!(restore(&cli, "--topics orders").contains("'billing' was left as it is, because it has members"));
+    assert!(!cli.ok("group describe billing").contains("orders"));
+    assert!(cli.fails("backup restore --cluster --offsets-of billing").contains("it has members"));
+    testkit::signal("INT", member.0.id());
+    eventually("the consumer leaves", || !has_member());
+    cli.ok("queue purge workers -y");
+    restore(&cli, "--offsets-of billing --offsets-of workers");
+    assert_eq!(cli.ok("consume orders --group billing --count 2"), "b\nc\n");
+    assert_eq!(cli.ok("consume orders --share-group workers --count 1"), "c\n");
+}

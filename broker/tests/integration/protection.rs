@@ -1,0 +1,113 @@
+//! Tests the protection of topics, groups and queues against deletion. The suites in `broker/tests/e2e` cover the other
+//! protocols.
+
+use rdkafka::error::RDKafkaErrorCode::PolicyViolation;
+use testkit::admin::Admin;
+use testkit::{Broker, Cli, eventually};
+
+const SETTINGS: [&str; 2] =
+    ["offsets.topic.num.partitions=1", "share.coordinator.state.topic.num.partitions=1"];
+
+#[track_caller]
+fn assert_protected(cli: &Cli, lines: &[&str]) {
+    for line in lines {
+        let error = cli.fails(line);
+        assert!(error.contains("protected"), "{line}: {error}");
+    }
+}
+
+#[test]
+fn protected_topic_keeps_its_records() {
+    let broker = Broker::spawn(&SETTINGS);
+    let (cli, admin) = (broker.cli(), Admin::new(&broker));
+    cli.ok("topic create orders -p 1");
+    cli.ok_with_input("produce orders", "a\nb\n");
+    cli.ok("topic protect orders");
+    // Replacing all settings does not lift the protection.
+    admin.replace_configs("orders", "segment.ms", "60000");
+    assert_eq!(cli.json("topic describe orders")["protected"], true);
+    assert_eq!(admin.delete("orders"), Err(PolicyViolation));
+    assert_eq!(admin.delete_records("orders", 0, 1), Err(PolicyViolation));
+    assert_protected(
+        &cli,
+        &[
+            "topic delete orders -y",
+            "topic trim orders --before end -y",
+            "topic alter orders -c retention.ms=1 -y",
+            "topic alter orders -c retention.bytes=1 -y",
+            "topic alter orders -c cleanup.policy=compact -y",
+            "topic alter orders -c retention.consumed=true -y",
+            "config set log.retention.ms=1 -y",
+        ],
+    );
+    cli.ok("topic alter orders -c retention.ms=30d");
+    assert_protected(&cli, &["topic alter orders --unset retention.ms -y"]);
+    cli.ok("config set log.retention.ms=1 -y");
+    assert_eq!(cli.ok("consume orders --exit"), "a\nb\n");
+    cli.ok("topic unprotect orders");
+    assert_eq!(admin.delete("orders"), Ok(()));
+}
+
+#[test]
+fn protected_share_group_keeps_its_backlog() {
+    let broker = Broker::spawn(&SETTINGS);
+    let cli = broker.cli();
+    cli.ok("topic create jobs -p 1");
+    cli.ok("queue create workers --topic jobs");
+    cli.ok_with_input("produce jobs", "a\nb\n");
+    cli.ok("queue protect workers");
+    assert_protected(
+        &cli,
+        &[
+            "queue purge workers -y",
+            "queue delete workers -y",
+            "group delete workers -y",
+            "topic delete jobs -y",
+        ],
+    );
+    assert_eq!(cli.ok("consume jobs --share-group workers --count 1"), "a\n");
+    cli.ok("group reset workers --to-earliest --topic jobs -y");
+    assert_eq!(cli.json("queue describe workers")["ready"], 2);
+    cli.ok("queue unprotect workers");
+    cli.ok("queue purge workers -y");
+    cli.ok("queue delete workers -y");
+}
+
+#[test]
+fn protected_amqp_queue_outlives_every_kind_of_deletion() {
+    let mut broker = Broker::spawn(&SETTINGS);
+    let cli = broker.cli();
+    cli.ok("topic create events -p 1");
+    cli.ok_with_input("produce events", "a\n");
+    cli.ok("queue create audit --source events");
+    cli.ok("amqp vhost create shop");
+    cli.ok("queue create mail --vhost shop --transient");
+    cli.ok("amqp publish --vhost shop --queue mail b");
+    cli.ok("queue create twin --vhost shop");
+    for queue in ["audit", "mail --vhost shop"] {
+        cli.ok(&format!("queue protect {queue}"));
+        assert_eq!(cli.json(&format!("queue describe {queue}"))["protected"], true);
+        assert_protected(&cli, &[&format!("queue purge {queue} -y"), &format!("queue delete {queue} -y")]);
+    }
+    assert_protected(
+        &cli,
+        &[
+            "topic delete events --force -y",
+            "topic trim events --before end -y",
+            "topic trim shop.mail --before end -y",
+            "amqp vhost delete shop -y",
+            "amqp policy set short . message-ttl=1 --vhost shop -y",
+            "amqp policy set short . max-length=0 --vhost shop -y",
+        ],
+    );
+    cli.ok("amqp policy set idle . expires=1 --vhost shop -y");
+    eventually("the unprotected queue expires", || !cli.ok("queue list").contains("twin"));
+    broker.stop();
+    broker.restart();
+    assert_eq!(cli.ok("queue get mail --vhost shop --raw").trim(), "b");
+    assert_eq!(cli.ok("queue get audit --raw").trim(), "a");
+    cli.ok("queue unprotect mail --vhost shop");
+    cli.ok("amqp vhost delete shop -y");
+    cli.ok("queue unprotect audit");
+    cli.ok("topic delete events --force -y");
+}

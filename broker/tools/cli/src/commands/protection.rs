@@ -1,0 +1,81 @@
+//! Sets and lifts the deletion protection of topics and groups, for `corelane topic` and `corelane queue`.
+
+use broker_client::args::ConfigTarget;
+use broker_client::cluster::{Cluster, IfMissing};
+use broker_client::configs::{self, config_target};
+use broker_client::error::CliError;
+use broker_client::output::{self, note};
+use broker_client::queue_settings;
+use broker_command_line::CommandLine;
+use broker_config::topic_config::DELETION_PROTECTION;
+use wire::kafka::describe_configs::DescribeConfigsResourceResult as Setting;
+
+use super::config;
+
+/// Returns whether the settings of a topic or group protect it.
+pub(super) fn is_set(settings: &[Setting]) -> bool {
+    let setting = settings.iter().find(|setting| setting.name == DELETION_PROTECTION);
+    setting.and_then(|it| it.value.as_deref()).is_some_and(|value| value.eq_ignore_ascii_case("true"))
+}
+
+/// Returns whether a topic or group is protected, or `None` if the user may not read its settings.
+pub(super) fn fetch(cluster: &mut Cluster, target: &ConfigTarget) -> Option<bool> {
+    configs::describe(cluster, target).ok().map(|settings| is_set(&settings))
+}
+
+/// Fails if a topic is protected, so that a command does not ask for a confirmation in vain.
+pub(super) fn check_topic(cluster: &mut Cluster, action: &str, name: &str) -> Result<(), CliError> {
+    if fetch(cluster, &config_target(name)) == Some(true) && !is_view(cluster, name) {
+        let remedy = CommandLine::new("corelane topic unprotect").name(name);
+        return Err(CliError::Failed(format!(
+            "cannot {action} topic {name}: it is protected; run `{remedy}` first"
+        )));
+    }
+    Ok(())
+}
+
+pub(super) fn set_on_topics(names: &[String], is_protected: bool) -> Result<(), CliError> {
+    names.iter().try_for_each(|name| {
+        set(&config_target(name), is_protected)?;
+        report(&format!("topic {name}"), is_protected)
+    })
+}
+
+/// Protects a group together with the topics that hold its messages. Those can have other readers, so they stay protected.
+pub(super) fn set_on_group(
+    cluster: &mut Cluster,
+    id: &str,
+    topics: &[String],
+    is_protected: bool,
+) -> Result<(), CliError> {
+    let mut subjects = vec![format!("group {id}")];
+    for name in topics {
+        if is_protected {
+            set(&config_target(name), true)?;
+            subjects.push(format!("topic {name}"));
+        } else if fetch(cluster, &config_target(name)) == Some(true) {
+            let remedy = CommandLine::new("corelane topic unprotect").name(name);
+            note(&format!("topic {name} stays protected until you run `{remedy}`"));
+        }
+    }
+    set(&queue_settings::target(id), is_protected)?;
+    report(&subjects.join(" and "), is_protected)
+}
+
+pub(super) fn report(subject: &str, is_protected: bool) -> Result<(), CliError> {
+    output::print_message(&format!("{} {subject}", if is_protected { "protected" } else { "unprotected" }))
+}
+
+fn set(target: &ConfigTarget, is_protected: bool) -> Result<(), CliError> {
+    let (pairs, unset) = if is_protected {
+        (vec![format!("{DELETION_PROTECTION}=true")], Vec::new())
+    } else {
+        (Vec::new(), vec![DELETION_PROTECTION.to_owned()])
+    };
+    config::alter_quietly(target, &pairs, &unset).map(drop)
+}
+
+/// A view reports the settings of its source.
+fn is_view(cluster: &mut Cluster, name: &str) -> bool {
+    cluster.topic(name, IfMissing::Fail).is_ok_and(|topic| topic.is_view)
+}
