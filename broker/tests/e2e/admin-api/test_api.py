@@ -155,7 +155,11 @@ class Secured(ApiTest):
     def use_users(self):
         login = "ann", "new: \N{SNOWMAN}".encode()
         self.call("POST users", {"user": "ann", "password": "old"})
-        self.call("PUT users/ann/password", {"password": login[1].decode()})
+        self.call("PUT users/ann/password", {"password": "interim"})
+        self.call("PUT users/ann/password", {"password": login[1].decode(), "keep_old": True})
+        self.call("GET topics", auth=("ann", b"interim"))
+        self.call("DELETE users/ann/old-password")
+        self.assertFalse(self.call("GET users/ann")["has_old_password"])
         self.call("POST topics", {"topic": "orders"})
         for topic in "orders", "paid":
             self.call("POST users/ann/grants", {"rights": ["read", "manage"], "topic": topic})
