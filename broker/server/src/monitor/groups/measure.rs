@@ -39,8 +39,10 @@ impl<'a> Measurer<'a> {
         let has_all_fetchers = self.find_fetchers(groups).await;
         let (image, mut by_leader) = (self.context.shard.image(), BTreeMap::<_, Vec<Probe<'_>>>::new());
         for group in groups {
-            // A pull consumer of RocketMQ may read only some queues of its topics.
-            let unfetched = if group.membership.is_rocketmq && !group.is_push() { i64::MAX } else { 0 };
+            // A running pull consumer of RocketMQ may read only some queues of its topics.
+            let is_pulled =
+                group.membership.is_rocketmq && !group.membership.members.is_empty() && !group.is_push();
+            let unfetched = if is_pulled { i64::MAX } else { 0 };
             let (is_standalone, is_judged) = (group.is_standalone, group.owner == OffsetOwner::Consumers);
             for partition in group.partitions.values_mut() {
                 let position = partition.committed.map(|(offset, _)| offset).or(partition.fetched);

@@ -66,8 +66,11 @@ async fn add_backlog(group: &mut Group, report: &mut Report) {
     let reads_all = members.is_empty() || group.owner != OffsetOwner::Consumers;
     let is_rebalancing = group.membership.awaited.is_some();
     yielding::for_each(group.partitions.values(), |partition| {
-        let is_read =
-            reads_all || partition.is_subscribed || (is_rebalancing && partition.committed.is_none());
+        // A running standalone consumer chooses its partitions.
+        let is_unchosen = group.is_standalone && partition.committed.is_none() && partition.fetched.is_none();
+        let is_read = (reads_all && !is_unchosen)
+            || partition.is_subscribed
+            || (is_rebalancing && partition.fetched.is_some());
         let Some(watch) = partition.current.or(partition.previous).filter(|_| is_read) else { return };
         (messages, age_ms) = (messages + watch.messages(), age_ms.max(Some(watch.age_ms())));
         if let Some(member) = partition.member {

@@ -1,4 +1,4 @@
-//! Collects the partitions of a group: all that have a committed offset, an owner or a RocketMQ subscriber.
+//! Collects the partitions of a group: all those of the topics in which it has a committed offset or an assignment.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -109,6 +109,7 @@ impl Group {
             group.add_assigned(&image, &watch).await;
         }
         group.add_remembered(&image, &watch).await;
+        group.complete_topics(&image, &watch).await;
         let departed_ms = group.membership.departures.last().map_or(0, |departure| departure.at_ms);
         let recent_ms = departed_ms.max(reactor::wall_clock_ms() - context.attention_after_ms());
         group.is_standalone = group.membership.members.is_empty()
@@ -207,21 +208,37 @@ impl Group {
         }
     }
 
-    /// Adds the partitions that a consumer had fetched without committing before it lost them, if the group has offsets
-    /// in their topics or its last member has hung. The lag therefore stays complete during a rebalance, and after a
-    /// stuck consumer has left.
+    /// Adds the partitions of the previous pass if the last member has hung, because it may never have committed.
     async fn add_remembered(&mut self, image: &MetadataImage, watch: &GroupWatch) {
         let Membership { members, departures, .. } = &self.membership;
         let has_hung = members.is_empty()
             && departures.last().is_some_and(|it| it.reason == DepartureReason::PollTimeout);
-        yielding::for_each(&watch.partitions, |(id, previous)| {
-            let Some(topic) = image.topic_by_id(&id.topic) else { return };
-            let next = self.partitions.range((topic.name.clone(), 0)..).next();
-            if has_hung || (previous.is_fetched && next.is_some_and(|(key, _)| key.0 == topic.name)) {
+        if !has_hung {
+            return;
+        }
+        yielding::for_each(watch.partitions.keys(), |id| {
+            if let Some(topic) = image.topic_by_id(&id.topic) {
                 self.partition(image, watch, (topic.name.clone(), id.index));
             }
         })
         .await;
+    }
+
+    /// Adds the other partitions of the group's topics, such as those that were empty or did not exist while it ran.
+    async fn complete_topics(&mut self, image: &MetadataImage, watch: &GroupWatch) {
+        let mut subscribed = BTreeMap::<Str, bool>::new();
+        yielding::for_each(&self.partitions, |((topic, _), partition)| {
+            *subscribed.entry(topic.clone()).or_default() |= partition.is_subscribed;
+        })
+        .await;
+        for (topic, is_subscribed) in subscribed {
+            yielding::for_each(0..partition_count(image, &topic), |index| {
+                if let Some(partition) = self.partition(image, watch, (topic.clone(), index)) {
+                    partition.is_subscribed = is_subscribed;
+                }
+            })
+            .await;
+        }
     }
 
     /// Returns the entry of a partition, unless that does not exist.

@@ -6,12 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use broker_client::cluster::{Cluster, IfMissing};
-use broker_client::consumer_group::Group;
+use broker_client::consumer_group::{Group, ROCKETMQ};
 use broker_client::error::CliError;
 use broker_client::offsets::{Bounds, TOPICS_PER_REQUEST};
 use broker_client::operation;
-use broker_client::output::note;
+use broker_client::output::{note, pluralize};
 use broker_operations::groups::{DescribeLag, Lag};
+use serde_json::Value;
 use wire::kafka::Str;
 
 use super::group::GROUPS_PER_REQUEST;
@@ -39,7 +40,11 @@ pub(super) fn fill(cluster: &mut Cluster, groups: &mut [Group], by_partition: bo
     for group in groups {
         group.lags = measured.remove(group.id.as_str()).unwrap_or_else(|| {
             let bounds = bounds.get_or_insert_with(|| Bounds::fetch(cluster, &topics));
-            group.partitions().into_keys().map(|partition| estimate(group, partition, bounds)).collect()
+            let mut partitions: BTreeSet<_> = group.partitions().into_keys().cloned().collect();
+            for (topic, count) in group.topics().into_iter().filter_map(|name| counts.get_key_value(name)) {
+                partitions.extend((0..*count).map(|index| (topic.clone(), index)));
+            }
+            partitions.iter().map(|partition| estimate(group, partition, bounds)).collect()
         });
     }
     Ok(())
@@ -63,6 +68,20 @@ pub(super) fn measure(
         }
     }
     measured
+}
+
+/// Explains the lag in the partitions that have neither a committed offset nor a member.
+pub(super) fn note_uncommitted(description: &Value) {
+    let rows = description["partitions"].as_array().into_iter().flatten();
+    let uncommitted = rows.filter(|row| row["position"].is_null() && row["member"].is_null());
+    let lag: u64 = uncommitted.filter_map(|row| row["lag"].as_u64()).sum();
+    if lag > 0 && description["protocol"] != ROCKETMQ {
+        note(&format!(
+            "the lag includes {} in partitions without a committed offset, which a consumer with \
+             auto.offset.reset=latest would skip",
+            pluralize(lag as usize, "record")
+        ));
+    }
 }
 
 fn estimate(group: &Group, partition: &(Str, i32), bounds: &Bounds) -> Lag {
