@@ -121,7 +121,7 @@ impl Queue {
     fn sample(&self, now_ms: i64, after_ms: i64) -> QueueSample {
         let machine = self.machine.borrow();
         let rules = self.driver.rules();
-        let (depth, delivered) = (machine.depth(self.horizon().visible_end), machine.counters().delivered);
+        let (depth, delivered) = (self.depth(), machine.counters().delivered);
         let mut consumers = self.watch.settled.take();
         if rules.locks_by_receipt {
             self.watch.receipts.borrow_mut().retain(|holder, client| {

@@ -9,7 +9,7 @@ use broker_filter::Filter;
 use broker_metadata::messaging::queue::GROUP_PREFIX;
 use broker_metadata::view::POP_QUEUE_PREFIX;
 use broker_queue::{
-    Acknowledgement, AcquiredRange, DeliveryOrder, Departure, DiscardCause, Horizon, Outcome, Policy,
+    Acknowledgement, AcquiredRange, DeliveryOrder, Departure, Depth, DiscardCause, Horizon, Outcome, Policy,
 };
 use broker_server::context::Context;
 use broker_server::forwards::ReportedPause;
@@ -37,6 +37,19 @@ use crate::Features;
 const SMALL_QUEUE_BYTES: usize = 16 << 10;
 /// The number of revivable records whose offsets [`QueueStats`] lists.
 const REVIVABLE_OFFSETS_MAX: usize = 20;
+/// The longest unscanned range whose records are counted. In a longer one, every offset counts as a record.
+const COUNTED_OFFSETS_MAX: i64 = 1_000;
+/// The limits on the reads of one count. The next count continues where it has stopped.
+const COUNT_BYTES_MAX: usize = 256 << 10;
+const COUNT_READS_MAX: usize = 8;
+
+/// The number of offsets in `start..end` that hold no record for a consumer.
+#[derive(Clone, Copy, Default)]
+struct Gaps {
+    start: i64,
+    end: i64,
+    offsets: u64,
+}
 
 /// The queue of one group on one partition. A consumer is identified by a name that is unique in its group.
 ///
@@ -58,6 +71,8 @@ pub struct Queue {
     /// The version of the metadata image that `config` was resolved from.
     config_version: Cell<u64>,
     is_closed: Cell<bool>,
+    /// The result of [`Self::count_gaps`].
+    gaps: Cell<Gaps>,
     /// Notified when the state machine changes, the log grows or the queue closes.
     pub(super) changed: Notify,
     /// Held while the log is read on behalf of the state machine, so that two tasks do not read the same batch.
@@ -127,6 +142,7 @@ impl Queue {
             config: RefCell::new(Rc::new(config)),
             config_version: Cell::new(context.shard.image_version()),
             is_closed: Cell::new(false),
+            gaps: Cell::default(),
             changed: Notify::new(),
             reading: Semaphore::new(1),
             turn: Semaphore::new(1),
@@ -187,16 +203,55 @@ impl Queue {
         self.update(|machine| machine.remove_consumer(consumer, departure, now_ms()));
     }
 
-    /// Returns the current state. This may read one batch, for the age of the oldest record.
+    /// Returns the current state. This may read the log, for the ready records and the age of the oldest one.
     pub(super) async fn stats(&self) -> QueueStats {
         self.follow_log_start();
+        self.count_gaps().await;
         self.stats_with_age(self.oldest_age_ms().await)
+    }
+
+    /// Finds the unscanned offsets that are not ready records: transaction markers, compacted offsets, and aborted,
+    /// hidden or filtered records.
+    pub(super) async fn count_gaps(&self) {
+        let (start, end) = (self.machine.borrow().scanned_end(), self.horizon().visible_end);
+        if end - start > COUNTED_OFFSETS_MAX || self.partition.is_remote(start) {
+            return;
+        }
+        let mut gaps = self.known_gaps(start, end);
+        let (mut reader, config_version) = (self.reader(ClientKey::UNKNOWN), self.config_version.get());
+        while gaps.end < end {
+            let may_read = reader.reads < COUNT_READS_MAX && reader.bytes_read < COUNT_BYTES_MAX;
+            if !may_read && reader.cached(gaps.end).is_none() {
+                break;
+            }
+            let Ok(Some(read)) = reader.batch_at(gaps.end, COUNT_BYTES_MAX).await else { break };
+            let records = if read.is_deliverable { i64::from(read.batch.header.record_count) } else { 0 };
+            gaps.offsets += (read.offsets().end - gaps.end - records).max(0) as u64;
+            gaps.end = read.offsets().end;
+            reactor::yield_if_needed().await;
+        }
+        if self.config_version.get() == config_version {
+            self.gaps.set(gaps);
+        }
+    }
+
+    /// Returns what has been counted of the unscanned range `start..end`.
+    fn known_gaps(&self, start: i64, end: i64) -> Gaps {
+        let gaps = self.gaps.get();
+        if gaps.start == start && gaps.end <= end { gaps } else { Gaps { start, end: start, offsets: 0 } }
+    }
+
+    /// Returns the number of records in each state, without the gaps that have been counted.
+    pub(super) fn depth(&self) -> Depth {
+        let (machine, end) = (self.machine.borrow(), self.horizon().visible_end);
+        let depth = machine.depth(end);
+        Depth { ready: depth.ready - self.known_gaps(machine.scanned_end(), end).offsets, ..depth }
     }
 
     /// Returns the current state with the given age of the oldest record. This does not read the log.
     pub(super) fn stats_with_age(&self, oldest_age_ms: u64) -> QueueStats {
         let machine = self.machine.borrow();
-        let depth = machine.depth(self.horizon().visible_end);
+        let depth = self.depth();
         QueueStats {
             start_offset: machine.start_offset(),
             leader_epoch: self.partition.leadership().epoch.0,
@@ -255,7 +310,11 @@ impl Queue {
         if self.config_version.replace(version) != version && self.driver.rules().follows_group_config {
             let config = config_on_topic(context, &self.group, self.partition.id.topic);
             self.update(|machine| machine.set_policy(policy_for(&config)));
+            if config.reads_committed != self.config.borrow().reads_committed {
+                self.gaps.take();
+            }
             if config.filter != self.config.borrow().filter {
+                self.gaps.take();
                 self.filter.replace(parse_filter(&config));
                 self.oldest.set((-1, 0));
             }

@@ -152,8 +152,11 @@ async fn report_queues(features: Rc<Features>) -> Vec<QueueReport> {
 async fn measure_ages(features: Rc<Features>) {
     loop {
         let started_at = reactor::now();
-        for_each_queue(&features, async |queue| queue.meter.oldest_age_ms.set(queue.oldest_age_ms().await))
-            .await;
+        for_each_queue(&features, async |queue| {
+            queue.count_gaps().await;
+            queue.meter.oldest_age_ms.set(queue.oldest_age_ms().await);
+        })
+        .await;
         pause(started_at).await;
     }
 }
