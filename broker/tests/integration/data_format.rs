@@ -251,10 +251,7 @@ fn write_transactions(node: &Node) {
 fn check(dir: &Path) {
     let mut node = Node::start(dir, "data");
     let cli = node.cli.clone();
-    // The upgrade from 0.1.0 adds this setting to the topics.
-    let added = r#""delay.headers.ignore":"true""#;
-    let export = cli.ok("backup export").replace(&format!("{added},"), "").replace(&format!(",{added}"), "");
-    assert_eq!(export.replace(added, ""), fs::read_to_string(dir.join("definitions.json")).unwrap());
+    check_definitions(&cli, dir);
     check_orders(&node);
     // Resharding rewrites every checkpoint record.
     node.broker.stop();
@@ -289,12 +286,27 @@ fn check(dir: &Path) {
     assert_eq!(cli.json("mqtt retained list")[0]["preview"], "21.5");
 }
 
+/// Checks that a node has exactly the definitions that the release has exported.
+fn check_definitions(cli: &Cli, dir: &Path) {
+    let file = dir.join("definitions.json").display().to_string();
+    let output = cli.run(&["apply", &file, "--prune", "--delete-messages", "--diff", "--json"], "");
+    let lines = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<serde_json::Value>();
+    let mut changes: Vec<_> = lines.map(Result::unwrap).collect();
+    let summary = changes.pop().unwrap_or_else(|| panic!("{}", String::from_utf8_lossy(&output.stderr)));
+    assert_eq!(summary["not_in_file"], 0);
+    // The upgrade from 0.1.0 adds this setting to the topics.
+    let added = serde_json::json!({ "configs.delay.headers.ignore": { "old": "true", "new": null } });
+    assert!(changes.iter().all(|change| change["fields"] == added), "{changes:#?}");
+    assert!(cli.ok(&format!("backup import {file}")).starts_with("created 0 "));
+}
+
 fn check_backups(dir: &Path) {
     corelane(&format!("backup restore {0}/file-backup --data {0}/from-files", dir.display())).unwrap();
     assert!(Node::start(dir, "from-files").cli.ok("topic list").contains("gone"));
     let node = Node::start(dir, "from-bucket");
     node.cli.ok("backup restore --cluster");
-    assert_eq!(node.cli.ok("backup export"), fs::read_to_string(dir.join("definitions.json")).unwrap());
+    node.cli.ok(&format!("apply {}/definitions.json --prune --diff", dir.display()));
+    check_definitions(&node.cli, dir);
     check_orders(&node);
     assert_eq!(node.take_mail(9), "yz");
 }

@@ -5,6 +5,7 @@
 
 mod address_shares;
 mod amqp;
+mod apply;
 mod async_durability;
 mod async_replication;
 mod backup;
@@ -37,9 +38,11 @@ mod metrics;
 mod moved_queues;
 mod mqtt;
 mod namespaces;
+mod password_rotation;
 mod peer_sockets;
 mod pooled_budgets;
 mod ports;
+mod protection;
 mod protocol;
 mod queues;
 mod quotas;

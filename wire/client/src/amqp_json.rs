@@ -1,9 +1,10 @@
-//! Converts AMQP field tables and message properties to the JSON of RabbitMQ's management API.
+//! Converts AMQP field tables and message properties to the JSON of RabbitMQ's management API, and tables back.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value as Json, json};
 use wire::amqp::properties::Properties;
+use wire::amqp::table::DEPTH_MAX;
 use wire::amqp::{Table, Value};
 
 /// Converts the properties that are present.
@@ -36,6 +37,38 @@ pub fn to_json(table: &Table) -> Json {
 /// Converts an encoded table. A malformed one is empty.
 pub fn encoded_to_json(encoded: &[u8]) -> Json {
     to_json(&Table::decode(encoded).unwrap_or_default())
+}
+
+/// Converts an object to a table. The error says why a table cannot hold it.
+pub fn from_json(object: &Map<String, Json>) -> Result<Table, String> {
+    table_from_json(object, 1)
+}
+
+fn table_from_json(object: &Map<String, Json>, depth: usize) -> Result<Table, String> {
+    let entries = object.iter().map(|(name, value)| {
+        if name.len() > u8::MAX.into() {
+            return Err(format!("a name or key of {} bytes is longer than 255 bytes", name.len()));
+        }
+        Ok((name.as_str().into(), value_from_json(value, depth)?))
+    });
+    entries.collect::<Result<_, String>>().map(Table)
+}
+
+/// Converts a value in a table or an array that is nested `depth` deep.
+fn value_from_json(value: &Json, depth: usize) -> Result<Value, String> {
+    Ok(match value {
+        Json::Null => Value::Void,
+        Json::Bool(value) => Value::Boolean(*value),
+        Json::Number(number) => {
+            number.as_i64().map_or(Value::Double(number.as_f64().unwrap_or_default()), Value::Long)
+        }
+        Json::String(text) => text.as_str().into(),
+        _ if depth >= DEPTH_MAX => return Err(format!("nested more than {DEPTH_MAX} deep")),
+        Json::Array(values) => {
+            Value::Array(values.iter().map(|it| value_from_json(it, depth + 1)).collect::<Result<_, _>>()?)
+        }
+        Json::Object(object) => Value::Table(table_from_json(object, depth + 1)?),
+    })
 }
 
 /// Converts a string. As in RabbitMQ, one that is not UTF-8 is given in Base64 after an explanation.

@@ -6,10 +6,11 @@ use broker_controller::commands::alter_client_quotas::{CLIENT_ID, USER};
 use broker_metadata::client_quotas::EntityPart;
 use broker_metadata::image::{MetadataImage, Topic};
 use broker_metadata::messaging::exchange::SYSTEM_DELAYS;
+use broker_metadata::messaging::queue::GROUP_PREFIX;
 use broker_metadata::records::acl::Acl;
 use broker_metadata::records::messaging::MessagingRecord;
 use broker_metadata::topic_name::TRANSACTIONS_TOPIC;
-use wire::kafka::Str;
+use wire::kafka::{Str, Uuid};
 
 use super::access::{GrantDefinition, Owner};
 use super::rule::RuleDefinition;
@@ -52,6 +53,10 @@ pub(crate) fn all<'a>(
     let without_attributes = image.disabled_users().filter(|name| image.messaging().user(name).is_none());
     let without_scram = image.messaging().users().map(|(name, _)| name.as_str()).chain(without_attributes);
     let without_scram = without_scram.filter(|name| image.users().credentials(name).next().is_none());
+    // The group of an AMQP queue is named after an ID, which a file lacks.
+    let groups = image.configured_groups().filter(move |(name, _)| {
+        matches!(purpose, Purpose::Backup { .. }) || !name.starts_with(GROUP_PREFIX)
+    });
     settings
         .map(|(name, value)| Definition::BrokerConfig { name: name.clone(), value: value.clone() })
         .chain(image.topics().filter_map(move |each| topic(image, each, purpose)))
@@ -62,13 +67,15 @@ pub(crate) fn all<'a>(
         }))
         .chain(quotas(image))
         .chain(image.users().names().map(Str::as_str).chain(without_scram).map(|name| user(image, name)))
-        .chain(image.messaging().snapshot_records().filter_map(move |record| messaging(record, purpose)))
-        .chain(image.configured_groups().map(|(name, configs)| Definition::GroupConfig {
+        .chain(
+            image.messaging().snapshot_records().filter_map(move |record| messaging(image, record, purpose)),
+        )
+        .chain(groups.map(|(name, configs)| Definition::GroupConfig {
             name: name.to_string(),
             configs: configs.clone(),
             owner: None,
         }))
-        .chain(image.acls().list(None).map(|each| acl(each)))
+        .chain(image.acls().list(None).map(|each| Definition::Acl(acl(each))))
         .chain(
             image
                 .grants(None)
@@ -160,7 +167,7 @@ fn user(image: &MetadataImage, name: &str) -> Definition {
     })
 }
 
-fn messaging(record: MessagingRecord, purpose: Purpose<'_>) -> Option<Definition> {
+fn messaging(image: &MetadataImage, record: MessagingRecord, purpose: Purpose<'_>) -> Option<Definition> {
     let is_backup = matches!(purpose, Purpose::Backup { .. });
     Some(match record {
         MessagingRecord::ClusterName { name } => Definition::ClusterName { name },
@@ -210,6 +217,11 @@ fn messaging(record: MessagingRecord, purpose: Purpose<'_>) -> Option<Definition
             }),
         }),
         MessagingRecord::Queue(queue) => Definition::Queue(QueueDefinition {
+            protected: !is_backup
+                && image
+                    .messaging()
+                    .queue_by_id(&Uuid(queue.id))
+                    .is_some_and(|it| image.is_queue_protected(it)),
             vhost: queue.vhost,
             name: queue.name,
             kind: queue.kind,
@@ -238,8 +250,8 @@ fn messaging(record: MessagingRecord, purpose: Purpose<'_>) -> Option<Definition
     })
 }
 
-fn acl(acl: &Acl) -> Definition {
-    Definition::Acl(AclDefinition {
+pub(super) fn acl(acl: &Acl) -> AclDefinition {
+    AclDefinition {
         principal: acl.principal.clone(),
         permission: format!("{:?}", acl.permission),
         operation: format!("{:?}", acl.access),
@@ -247,5 +259,5 @@ fn acl(acl: &Acl) -> Definition {
         name: acl.name.clone(),
         pattern: format!("{:?}", acl.pattern),
         host: acl.host.clone(),
-    })
+    }
 }

@@ -18,7 +18,7 @@ use broker_controller::limits::{ATTRIBUTES_BYTES_MAX, TOPIC_PARTITIONS_MAX, USER
 use broker_metadata::access::AccessRecord;
 use broker_metadata::client_quotas::{EntityPart, Quota, QuotaEntity};
 use broker_metadata::image::MetadataImage;
-use broker_metadata::messaging::arguments::check_name;
+use broker_metadata::messaging::arguments::{QUEUE_TYPE, check_name};
 use broker_metadata::messaging::bindings::{Binding, Destination};
 use broker_metadata::messaging::declaration::{ExchangeDeclaration, QueueDeclaration};
 use broker_metadata::messaging::policy::Policy;
@@ -39,8 +39,8 @@ use wire::scram::{Credential, Hash, ITERATIONS_MAX, ITERATIONS_MIN, SALT_BYTES_M
 
 use super::access::GrantDefinition;
 use super::{
-    AclDefinition, Definition, ExchangeDefinition, QueueDefinition, StoredQueue, TopicDefinition,
-    UserDefinition,
+    AclDefinition, Definition, ExchangeDefinition, QueueDefinition, ScramDefinition, StoredQueue,
+    TopicDefinition, UserDefinition,
 };
 use crate::error::{Result, failed};
 use crate::state::Decide;
@@ -139,10 +139,16 @@ pub(crate) fn create_topic(
 
 /// Returns the records that add a definition. There are none if it exists or is left out.
 fn plan(context: &mut CommandContext<'_>, definition: &Definition, origin: Origin) -> Result<Vec<Record>> {
+    if exists(context.image, definition) { Ok(Vec::new()) } else { put(context, definition, origin) }
+}
+
+/// Like [`plan`], but replaces a definition that consists of one record, such as a quota or a policy.
+pub(super) fn put(
+    context: &mut CommandContext<'_>,
+    definition: &Definition,
+    origin: Origin,
+) -> Result<Vec<Record>> {
     let image = context.image;
-    if exists(image, definition) {
-        return Ok(Vec::new());
-    }
     match definition {
         Definition::BrokerConfig { name, value } => {
             set_configs(context, ResourceType::Broker, "", &[(name.clone(), value.clone())].into())
@@ -193,17 +199,7 @@ fn plan(context: &mut CommandContext<'_>, definition: &Definition, origin: Origi
         Definition::Exchange(exchange) => add_exchange(context, exchange.clone(), origin),
         Definition::Queue(queue) => add_queue(context, queue.clone(), origin),
         Definition::Binding { vhost, source, destination, to_queue, routing_key, arguments, .. } => {
-            let destination = if *to_queue {
-                Destination::Queue(text(destination))
-            } else {
-                Destination::Exchange(text(destination))
-            };
-            let binding = Binding {
-                source: text(source),
-                destination,
-                routing_key: text(routing_key),
-                arguments: table(arguments)?,
-            };
+            let binding = binding(source, destination, *to_queue, routing_key, arguments)?;
             let lacks_end =
                 image.messaging().vhost(vhost).is_some_and(|vhost| vhost.check_ends(&binding).is_err());
             if origin == Origin::Backup && lacks_end {
@@ -269,6 +265,23 @@ fn exists(image: &MetadataImage, definition: &Definition) -> bool {
     }
 }
 
+pub(super) fn binding(
+    source: &str,
+    destination: &str,
+    to_queue: bool,
+    routing_key: &str,
+    arguments: &str,
+) -> Result<Binding> {
+    let name = text(destination);
+    let destination = if to_queue { Destination::Queue(name) } else { Destination::Exchange(name) };
+    Ok(Binding {
+        source: text(source),
+        destination,
+        routing_key: text(routing_key),
+        arguments: table(arguments)?,
+    })
+}
+
 fn set_configs(
     context: &mut CommandContext<'_>,
     kind: ResourceType,
@@ -292,24 +305,8 @@ fn add_user(context: &mut CommandContext<'_>, user: &UserDefinition) -> Result<V
     let has_password = image.has_password(&user.name);
     let secret = reactor::blocking::random_bytes().map_err(failed)?;
     for scram in user.scram.iter().filter(|_| !has_password) {
-        let (hash, iterations) = (
-            Hash::from_name(&scram.mechanism).ok_or_else(|| failed("unknown SCRAM mechanism"))?,
-            scram.iterations,
-        );
-        let (salt, stored_key, server_key) =
-            (binary(&scram.salt)?, binary(&scram.stored_key)?, binary(&scram.server_key)?);
-        if !(ITERATIONS_MIN..=ITERATIONS_MAX).contains(&iterations)
-            || salt.len() > SALT_BYTES_MAX
-            || [stored_key.len(), server_key.len()] != [hash.output_len(); 2]
-        {
-            return Err(failed("invalid SCRAM credential"));
-        }
-        records.push(users.record(
-            &user.name,
-            hash,
-            Some(Credential { hash, salt, iterations, stored_key, server_key }),
-            secret,
-        ));
+        let credential = credential(scram)?;
+        records.push(users.record(&user.name, credential.hash, Some(credential), secret));
     }
     if let Some(tags) = user.tags.clone().filter(|_| attributes.is_none()) {
         let hash = user.password_hash.clone().filter(|_| !has_password);
@@ -329,13 +326,28 @@ fn add_user(context: &mut CommandContext<'_>, user: &UserDefinition) -> Result<V
     Ok(records)
 }
 
-fn add_namespace(
+pub(super) fn credential(scram: &ScramDefinition) -> Result<Credential> {
+    let hash = Hash::from_name(&scram.mechanism).ok_or_else(|| failed("unknown SCRAM mechanism"))?;
+    let (salt, stored_key, server_key) =
+        (binary(&scram.salt)?, binary(&scram.stored_key)?, binary(&scram.server_key)?);
+    if !(ITERATIONS_MIN..=ITERATIONS_MAX).contains(&scram.iterations)
+        || salt.len() > SALT_BYTES_MAX
+        || [stored_key.len(), server_key.len()] != [hash.output_len(); 2]
+    {
+        return Err(failed("invalid SCRAM credential"));
+    }
+    Ok(Credential { hash, salt, iterations: scram.iterations, stored_key, server_key })
+}
+
+/// An empty prefix stands for the one that a new virtual host gets.
+pub(super) fn add_namespace(
     image: &MetadataImage,
     name: &str,
     prefix: &str,
     settings: &Overrides,
 ) -> Result<Vec<Record>> {
     check_name("the name", name).map_err(failed)?;
+    let prefix = if prefix.is_empty() { image.messaging().new_prefix(name) } else { prefix.to_owned() };
     let is_prefix = prefix.strip_suffix('.').is_some_and(|stem| topic_name::check(stem).is_ok());
     if name.is_empty() || !(if name == DEFAULT_VHOST { prefix.is_empty() } else { is_prefix }) {
         return Err(failed("invalid name or prefix"));
@@ -344,7 +356,7 @@ fn add_namespace(
         return Err(failed(format!("the limit of {VHOSTS_MAX} namespaces is reached")));
     }
     let settings = settings.clone().into_iter().collect();
-    Ok(vec![MessagingRecord::Namespace { name: name.to_owned(), prefix: prefix.to_owned(), settings }.into()])
+    Ok(vec![MessagingRecord::Namespace { name: name.to_owned(), prefix, settings }.into()])
 }
 
 fn add_exchange(
@@ -388,22 +400,37 @@ fn add_queue(
         auto_delete: is_auto_delete,
         arguments,
         stored,
+        protected,
         ..
     } = queue;
     let Some(stored @ StoredQueue { id, topic, owns_topic }) = stored.filter(|_| origin == Origin::Backup)
     else {
-        let (is_server_named, name, arguments) =
-            (name.starts_with("amq.gen-"), name.into(), table(&arguments)?);
+        let mut arguments = table(&arguments)?;
+        // The type may have come from another default than that of this virtual host.
+        let default = context.image.messaging().vhost(&vhost).and_then(|it| it.attributes.default_queue_type);
+        if arguments.get(QUEUE_TYPE).is_none()
+            && !["", default.unwrap_or_default().name()].contains(&kind.as_str())
+        {
+            arguments.set(QUEUE_TYPE, kind.as_str());
+        }
         let declaration = QueueDeclaration {
-            name,
-            is_server_named,
+            name: text(&name),
+            is_server_named: name.starts_with("amq.gen-"),
             is_durable,
             is_exclusive: false,
             is_auto_delete,
             arguments,
             preferred_shard: None,
         };
-        return change_vhost(context, &vhost, VhostChange::DeclareQueue(declaration));
+        let records = change_vhost(context, &vhost, VhostChange::DeclareQueue(declaration))?;
+        if records.is_empty() || !protected {
+            return Ok(records);
+        }
+        return then(context, records, |context| {
+            let queue = context.image.messaging().vhost(&vhost).and_then(|it| it.queues.get(name.as_str()));
+            let id = queue.map(|queue| queue.id).unwrap_or_default();
+            change_vhost(context, &vhost, VhostChange::Protect(id, true))
+        });
     };
     let record = QueueRecord {
         id,
@@ -454,31 +481,58 @@ fn add_grant(context: &mut CommandContext<'_>, grant: &GrantDefinition) -> Resul
     change_access(context, AccessChange::Grant(grant.user.clone(), vec![(object, grant.rights)]))
 }
 
-fn change_access(context: &mut CommandContext<'_>, change: AccessChange) -> Result<Vec<Record>> {
+/// Decides something against another image than that of `context`, which is charged for the work.
+pub(super) fn decide_on<T>(
+    context: &mut CommandContext<'_>,
+    image: &MetadataImage,
+    decide: impl FnOnce(&mut CommandContext<'_>) -> T,
+) -> T {
+    let mut inner = CommandContext::new(image, context.config, context.session, Mode::Apply);
+    let decided = decide(&mut inner);
+    context.work += inner.work;
+    decided
+}
+
+/// Extends `records` by those that `next` decides on top of them.
+pub(super) fn then(
+    context: &mut CommandContext<'_>,
+    mut records: Vec<Record>,
+    next: impl FnOnce(&mut CommandContext<'_>) -> Result<Vec<Record>>,
+) -> Result<Vec<Record>> {
+    let image = context.image.apply(&records).map_err(failed)?.image;
+    records.extend(decide_on(context, &image, next)?);
+    Ok(records)
+}
+
+pub(super) fn change_access(context: &mut CommandContext<'_>, change: AccessChange) -> Result<Vec<Record>> {
     Ok(ChangeAccess { change, transfer_to: None, force: false, dry_run: false }.decide(context)?.records)
 }
 
-fn change_vhost(context: &mut CommandContext<'_>, vhost: &str, inner: VhostChange) -> Result<Vec<Record>> {
+pub(super) fn change_vhost(
+    context: &mut CommandContext<'_>,
+    vhost: &str,
+    inner: VhostChange,
+) -> Result<Vec<Record>> {
     change(context, &ChangeDefinitions::InVhost(text(vhost), inner))
 }
 
-fn change(context: &mut CommandContext<'_>, command: &ChangeDefinitions) -> Result<Vec<Record>> {
+pub(super) fn change(context: &mut CommandContext<'_>, command: &ChangeDefinitions) -> Result<Vec<Record>> {
     let Decision { records, response } = command.decide(context)?;
     response.map(|_| records).map_err(failed)
 }
 
-fn bounded(record: MessagingRecord) -> Result<Record> {
+pub(super) fn bounded(record: MessagingRecord) -> Result<Record> {
     if record.bytes() > ATTRIBUTES_BYTES_MAX {
         return Err(failed(format!("the attributes are larger than {ATTRIBUTES_BYTES_MAX} bytes")));
     }
     Ok(record.into())
 }
 
-fn text(value: &str) -> Str {
+pub(super) fn text(value: &str) -> Str {
     value.into()
 }
 
-fn binary(base64: &str) -> Result<Vec<u8>> {
+pub(super) fn binary(base64: &str) -> Result<Vec<u8>> {
     BASE64.decode(base64).map_err(|_| failed("a value is not valid base64"))
 }
 

@@ -1,12 +1,16 @@
 //! The *definitions* of a cluster: the part of its metadata that does not depend on its nodes.
 //!
-//! Backups and the files of `corelane backup export` store them in the same JSON form. Binary values, which include
-//! AMQP field tables, are in base64.
+//! Backups and the requests of the tools have them in the same JSON form, which the tools convert to that of a file.
+//! Binary values, which include AMQP field tables, are in base64.
 
 mod access;
+pub(crate) mod apply;
 pub(crate) mod export;
 pub(crate) mod import;
+mod losses;
+mod prune;
 mod rule;
+mod update;
 
 use std::num::NonZeroU32;
 
@@ -145,8 +149,8 @@ struct ScramDefinition {
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ExchangeDefinition {
-    vhost: String,
-    name: String,
+    pub(crate) vhost: String,
+    pub(crate) name: String,
     kind: String,
     durable: bool,
     auto_delete: bool,
@@ -162,27 +166,30 @@ pub(crate) struct ExchangeDefinition {
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct QueueDefinition {
-    vhost: String,
-    name: String,
+    pub(crate) vhost: String,
+    pub(crate) name: String,
     kind: String,
     durable: bool,
     auto_delete: bool,
-    arguments: String,
+    pub(crate) arguments: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    stored: Option<StoredQueue>,
+    pub(crate) stored: Option<StoredQueue>,
     #[serde(skip_serializing_if = "Option::is_none")]
     owner: Option<access::Owner>,
+    /// Whether the queue is protected against deletion. A backup has this in the settings of its topic or group.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    protected: bool,
 }
 
 /// The backup-only fields of a queue: the ids that connect it to its messages and their state.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-struct StoredQueue {
-    id: [u8; 16],
-    topic: [u8; 16],
-    owns_topic: bool,
+pub(crate) struct StoredQueue {
+    pub(crate) id: [u8; 16],
+    pub(crate) topic: [u8; 16],
+    pub(crate) owns_topic: bool,
 }
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct AclDefinition {
     principal: String,

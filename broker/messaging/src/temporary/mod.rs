@@ -213,6 +213,21 @@ pub(crate) async fn serve(messaging: Rc<Messaging>, request: Request) -> Respons
     }
 }
 
+/// The temporary queues of the cluster at one moment, for use on any thread.
+pub struct Snapshot(Arc<TemporaryQueues>);
+
+impl Snapshot {
+    /// Returns the queues that a node knows now.
+    pub fn of(node: &NodeWide) -> Self {
+        Self(node.get::<ArcSwap<TemporaryQueues>>().load_full())
+    }
+
+    /// Returns the queues of one virtual host.
+    pub fn queues<'a>(&'a self, vhost: &'a str) -> impl Iterator<Item = &'a Arc<QueueDefinition>> {
+        self.0.queues(vhost)
+    }
+}
+
 impl Directory {
     pub(crate) fn new(node: &NodeWide) -> Self {
         Self { queues: node.get(), ..Self::default() }

@@ -30,6 +30,7 @@ use broker_config::Sources;
 use broker_config::node_roles::NEWEST;
 use broker_http::args::HttpArgs;
 use broker_transfer::args::{ConsumeArgs, ProduceArgs, RedriveArgs, SearchArgs};
+use broker_transfer::definitions::apply::ApplyArgs;
 use clap::{Args as ClapArgs, Parser, Subcommand};
 
 use self::user::UserCommand;
@@ -125,7 +126,7 @@ pub enum Command {
     Remote(CommandGroup<remote::RemoteCommand>),
     /// Mirror topics from another Corelane or Kafka cluster
     Link(CommandGroup<link::LinkCommand>),
-    /// List and close client connections
+    /// List and close client connections, and find the clients that cause the load
     Connection(CommandGroup<ConnectionCommand>),
     /// Show health, traffic, disk usage, backlogs and what needs attention; exits with 1 if degraded and with 4 if
     /// unavailable
@@ -154,6 +155,8 @@ pub enum Command {
     /// Save connection settings as named contexts and switch between them
     #[command(subcommand)]
     Context(host::ContextCommand),
+    /// Make topics, queues, users, grants and other definitions match a file
+    Apply(ApplyArgs),
     /// Back up and restore a cluster or a standalone broker; export and import definitions
     Backup(CommandGroup<backup::BackupCommand>),
     /// Collect logs, metrics, settings and host information into a support bundle, without secrets or records
@@ -226,6 +229,7 @@ impl Command {
             Self::Produce(ProduceArgs { server, .. })
             | Self::Consume(ConsumeArgs { server, .. })
             | Self::Search(SearchArgs { server, .. })
+            | Self::Apply(ApplyArgs { server, .. })
             | Self::Find(inventory::FindArgs { server, .. })
             | Self::Flow(inventory::FlowArgs { server, .. })
             | Self::Route(inventory::RouteArgs { server, .. })
@@ -263,6 +267,11 @@ pub enum ConnectionCommand {
     /// List the client connections of all protocols on all nodes
     #[command(visible_alias = "ls")]
     List(inventory::ConnectionListArgs),
+    /// Show the traffic and throttling of each client or user over the last 5 seconds, with the heaviest first
+    #[command(
+        after_help = "Examples:\n  corelane connection top --by user\n  corelane connection top --sort throttled"
+    )]
+    Top(inventory::ConnectionTopArgs),
     /// Close a connection, or all connections of a user; the clients may reconnect
     #[command(
         after_help = "Examples:\n  corelane connection close 1-0-17-51234\n  corelane connection close --user alice"
@@ -459,9 +468,9 @@ pub enum ClusterCommand {
     Losses,
     /// Clear the loss reports, so that they no longer degrade the health; the saved records are kept
     ClearLosses {
-        /// Do not ask for confirmation
-        #[arg(long, short)]
-        yes: bool,
+        /// Confirmation options.
+        #[command(flatten)]
+        consent: ConfirmArgs,
     },
     /// Upgrade the cluster to the newest cluster version that its nodes support; older binaries cannot be
     /// used afterwards
@@ -551,6 +560,9 @@ pub enum TopicCommand {
         /// Setting to reset to its default (repeatable)
         #[arg(long, short = 'd', aliases = ["delete", "delete-config"], value_name = "KEY")]
         unset: Vec<String>,
+        /// Confirmation options.
+        #[command(flatten)]
+        consent: ConfirmArgs,
     },
     /// Add partitions to a topic; this changes which partition each key maps to
     AddPartitions {
@@ -562,6 +574,18 @@ pub enum TopicCommand {
         /// The spelling of COUNT in rpk
         #[arg(long, short, hide = true, value_parser = clap::value_parser!(i32).range(1..), conflicts_with = "count")]
         num: Option<i32>,
+    },
+    /// Make the broker reject requests to delete or trim topics, or to shorten their retention
+    Protect {
+        /// Topic names
+        #[arg(required = true)]
+        names: Vec<String>,
+    },
+    /// Lift the protection of topics
+    Unprotect {
+        /// Topic names
+        #[arg(required = true)]
+        names: Vec<String>,
     },
     /// Delete the oldest records of a topic
     #[command(
@@ -592,9 +616,9 @@ pub enum TopicCommand {
         /// Topic names
         #[arg(required = true)]
         names: Vec<String>,
-        /// Skip the confirmation prompt
-        #[arg(long, short)]
-        yes: bool,
+        /// Confirmation options.
+        #[command(flatten)]
+        consent: ConfirmArgs,
         /// Succeed if a topic does not exist
         #[arg(long)]
         if_exists: bool,

@@ -10,12 +10,13 @@
 use std::sync::OnceLock;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use broker_client::client_settings::{self, ClientSettings};
+use broker_client::client_settings::{self, CLI_CLIENT_ID, ClientSettings};
 use broker_client::connection::{self, Connection};
 use broker_client::error::CliError;
 use broker_client::operation;
 use broker_client::output::{self, OutputFormat};
 use broker_operations::access::CheckCaller;
+use broker_operations::connections::CONSOLE_CLIENT_ID;
 use serde_json::Value;
 use wire::kafka::ErrorCode;
 use wire_client::properties::Login;
@@ -40,7 +41,9 @@ pub(crate) fn run() -> Result<(), CliError> {
     if let Some(http) = header.get("http") {
         let mechanisms: Vec<_> =
             strings(&endpoint["mechanisms"]).filter_map(|name| name.parse().ok()).collect();
-        return crate::api::serve(http, &mechanisms, |command, login| execute(endpoint, command, login));
+        return crate::api::serve(http, &mechanisms, |command, login| {
+            execute(endpoint, CLI_CLIENT_ID, command, login)
+        });
     }
     let args = Args::parse_words(strings(&call["words"])).map_err(CliError::Usage)?;
     let command = args
@@ -48,11 +51,25 @@ pub(crate) fn run() -> Result<(), CliError> {
         .filter(is_allowed_in_console)
         .ok_or_else(|| CliError::Usage("this command is not available in the console".to_owned()))?;
     let login = call.get("login").filter(|login| login.is_object());
-    execute(endpoint, &command, login.map(parse_login).transpose()?)
+    let outcome = execute(endpoint, CONSOLE_CLIENT_ID, &command, login.map(parse_login).transpose()?);
+    let is_rejection = |error: &CliError| error.has_code(&[ErrorCode::SaslAuthenticationFailed]);
+    // The rejected login may have been another one, such as that of a link.
+    if call["session"].is_string()
+        && outcome.as_ref().is_err_and(is_rejection)
+        && Connection::open(client_settings::server()).is_err_and(|error| is_rejection(&error))
+    {
+        std::process::exit(broker_admin::limits::CONSOLE_LOGIN_REJECTED);
+    }
+    outcome
 }
 
 /// Runs a command against the broker that `endpoint` describes.
-fn execute(endpoint: &Value, command: &Command, login: Option<Credentials>) -> Result<(), CliError> {
+fn execute(
+    endpoint: &Value,
+    client_id: &'static str,
+    command: &Command,
+    login: Option<Credentials>,
+) -> Result<(), CliError> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let trusted = strings(&endpoint["trusted"])
         .filter_map(|certificate| BASE64_STANDARD.decode(certificate).ok())
@@ -61,6 +78,7 @@ fn execute(endpoint: &Value, command: &Command, login: Option<Credentials>) -> R
     let address_overrides = endpoint["detours"].as_array().into_iter().flatten();
     client_settings::install(ClientSettings {
         server: text(&endpoint["detours"][0][0]),
+        client_id,
         tls,
         login: login.map(Login::Fixed),
         address_overrides: address_overrides.map(|pair| (text(&pair[0]), text(&pair[1]))).collect(),
@@ -151,7 +169,7 @@ fn is_allowed_in_console(command: &Command) -> bool {
             FunctionCommand::List | FunctionCommand::Describe { .. } | FunctionCommand::Delete { .. } => true,
         },
         C::User(noun) => match &noun.verb {
-            UserCommand::Create(args) | UserCommand::Password(args) => args.password_file.is_none(),
+            UserCommand::Create(args) | UserCommand::Password { args, .. } => args.password_file.is_none(),
             UserCommand::List
             | UserCommand::Describe { .. }
             | UserCommand::Grant { .. }
@@ -162,6 +180,7 @@ fn is_allowed_in_console(command: &Command) -> bool {
             | UserCommand::Delete(_) => true,
         },
         C::Serve(_)
+        | C::Apply(_)
         | C::Upgrade { .. }
         | C::Health(_)
         | C::Http(_)

@@ -112,6 +112,7 @@ fn execute(command: &Command) -> Result<(), CliError> {
         Command::Status(args) => status::run(args.history),
         Command::Health(args) => health::run(args),
         Command::Context(subcommand) => context::run(subcommand),
+        Command::Apply(args) => broker_transfer::definitions::apply::run(args),
         Command::Backup(args) => backup::run(&args.verb),
         Command::Debug(args) => debug::run(args),
         Command::ConsoleCall => console_call::run(),

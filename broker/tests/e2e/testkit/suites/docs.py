@@ -33,6 +33,18 @@ def run_with_broker(name, *options, settings=None, **variables):
         assert node.stop() == 0, "the broker did not shut down cleanly"
 
 
+def run_with_secured_broker(name):
+    """Runs the script of a page as the administrator of a broker with TLS and authorization."""
+    (password_file := WORK / "admin.password").write_text(unique("password"))
+    run_with_broker(
+        name,
+        settings=secure_settings(password_file, HOST) | {"listeners": f"SASL_SSL://{HOST}:9092"},
+        CORELANE_TLS_CA=authority(),
+        CORELANE_SASL_USER="admin",
+        CORELANE_SASL_PASSWORD_FILE=password_file,
+    )
+
+
 @page("across-protocols")
 def across_protocols():
     """The guide that combines Kafka, AMQP, MQTT and HTTP, and its example."""
@@ -58,6 +70,13 @@ def amqp10():
     """The AMQP 1.0 guide, and its example."""
     use_python(*requirements.AMQP10)
     run_with_broker("amqp10", "--enable", "amqp")
+
+
+@page("apply")
+def apply():
+    """The page about configuration in git, on a secured broker."""
+    use_python(*requirements.JSON_SCHEMA)
+    run_with_secured_broker("apply")
 
 
 @page("clients")
@@ -134,14 +153,7 @@ def mqtt():
 def namespaces():
     """The page about namespaces, on a secured broker."""
     use_python(*requirements.CLIENTS)
-    (password_file := WORK / "admin.password").write_text(unique("password"))
-    run_with_broker(
-        "namespaces",
-        settings=secure_settings(password_file, HOST) | {"listeners": f"SASL_SSL://{HOST}:9092"},
-        CORELANE_TLS_CA=authority(),
-        CORELANE_SASL_USER="admin",
-        CORELANE_SASL_PASSWORD_FILE=password_file,
-    )
+    run_with_secured_broker("namespaces")
 
 
 @page("production")

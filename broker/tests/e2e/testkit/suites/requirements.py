@@ -15,6 +15,7 @@ CLIENTS = (
 # Proton compiles its C library, which needs the headers of OpenSSL for TLS.
 AMQP10 = (*CLIENTS, "python-qpid-proton==0.40.0", "rabbitmq-amqp-python-client==1.0.1")
 ROCKETMQ_GRPC = (*CLIENTS, "rocketmq-python-client==5.1.2")
+JSON_SCHEMA = ("check-jsonschema==0.40.0",)
 OLDER_LIBRDKAFKA = ("confluent-kafka==2.12.1",)
 KAFKA_CLIENTS = (
     "aiokafka==0.14.0",

@@ -1,8 +1,8 @@
 //! Arguments of `corelane link`.
 
+use broker_client::args::ConfirmArgs;
+use broker_client::units::parse_rate;
 use clap::{Args, Subcommand};
-
-use super::settings::parse_rate;
 
 /// Subcommands of `corelane link`.
 #[derive(Debug, Subcommand)]
@@ -43,9 +43,9 @@ pub enum LinkCommand {
         /// The link and its topics.
         #[command(flatten)]
         mirrors: MirrorArgs,
-        /// Do not ask for confirmation
-        #[arg(long, short)]
-        yes: bool,
+        /// Confirmation options.
+        #[command(flatten)]
+        consent: ConfirmArgs,
     },
     /// Delete a link after a promotion or failover, or remove some topics from it; the topics are kept
     #[command(visible_alias = "rm")]

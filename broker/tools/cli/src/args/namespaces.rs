@@ -1,8 +1,7 @@
 //! Arguments of `corelane namespace`.
 
+use broker_client::units::parse_rate;
 use clap::{Args, Subcommand};
-
-use super::settings::parse_rate;
 
 /// Subcommands of `corelane namespace`.
 #[derive(Debug, Subcommand)]

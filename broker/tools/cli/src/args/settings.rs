@@ -1,7 +1,7 @@
 //! Arguments of `corelane config` and `corelane quota`.
 
-use broker_client::args::ConfigTarget;
-use broker_config::units::bytes_per_unit;
+use broker_client::args::{ConfigTarget, ConfirmArgs};
+use broker_client::units::parse_rate;
 use clap::{Args, Subcommand};
 
 /// Subcommands of `corelane config`.
@@ -32,6 +32,9 @@ pub enum ConfigCommand {
         /// Store the settings although the group does not exist yet
         #[arg(long, requires = "group")]
         force: bool,
+        /// Confirmation options.
+        #[command(flatten)]
+        consent: ConfirmArgs,
         /// The resource whose settings are changed.
         #[command(flatten)]
         of: ConfigTarget,
@@ -41,6 +44,9 @@ pub enum ConfigCommand {
         /// Settings to reset
         #[arg(required = true)]
         keys: Vec<String>,
+        /// Confirmation options.
+        #[command(flatten)]
+        consent: ConfirmArgs,
         /// The resource whose settings are reset.
         #[command(flatten)]
         of: ConfigTarget,
@@ -90,14 +96,4 @@ pub struct QuotaEntityArgs {
     /// Client ID; '*' is the default for clients without their own quota
     #[arg(long, value_name = "ID")]
     pub client_id: Option<String>,
-}
-
-/// Parses a rate with an optional unit into whole bytes per second.
-pub(super) fn parse_rate(text: &str) -> Result<f64, &'static str> {
-    const INVALID_RATE: &str = "expected a rate such as 500000, 10MB/s or 1GiB/s";
-    let text = text.strip_suffix("/s").unwrap_or(text);
-    let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
-    let unit = bytes_per_unit(unit).ok_or(INVALID_RATE)?;
-    let rate = number.trim().parse().map(|number: f64| (number * unit as f64).round());
-    rate.ok().filter(|rate| *rate >= 1.0).ok_or(INVALID_RATE)
 }

@@ -1,7 +1,6 @@
 //! `corelane backup`: chooses between a copy of a standalone broker's files and a cluster backup.
 
 mod cluster_backup;
-mod definitions_file;
 
 use broker_client::error::CliError;
 use broker_client::output::{self, format_size};

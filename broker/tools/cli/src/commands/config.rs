@@ -1,12 +1,12 @@
 //! `corelane config`: shows and changes broker, topic and group settings (KIP-226, KIP-339).
 
-use broker_client::args::ConfigTarget;
+use broker_client::args::{ConfigTarget, ConfirmArgs};
 use broker_client::cluster::{Cluster, IfMissing};
 use broker_client::configs::{connection_for, describe, resource};
 use broker_client::error::CliError;
 use broker_client::output;
 use broker_client::share_group::ShareGroup;
-use broker_client::units::convert_unit;
+use broker_client::units::convert_setting;
 use broker_config::definition::{Check, Kind};
 use broker_config::{group_config, kafka_settings, nearest, topic_config};
 use broker_metadata::view_topic::VIEW_FILTER;
@@ -18,8 +18,8 @@ use wire::kafka::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
 
-use super::group;
 use super::topic::{SOURCE_TOPIC, source_of_view};
+use super::{group, retention};
 use crate::args::settings::ConfigCommand;
 
 pub(super) const SOURCE_DEFAULT: i8 = 5;
@@ -29,14 +29,16 @@ const DELETE: i8 = 1;
 
 pub(crate) fn run(command: &ConfigCommand) -> Result<(), CliError> {
     match command {
-        ConfigCommand::Set { pairs, unset, force: true, of } => alter(of, pairs, unset),
-        ConfigCommand::Set { pairs, unset, of, .. } => {
-            require_group(of, "to store settings for a new group, add --force")?;
-            alter(of, pairs, unset)
+        ConfigCommand::Set { pairs, unset, force: true, consent, of } => {
+            alter_with_consent(of, pairs, unset, *consent)
         }
-        ConfigCommand::Unset { keys, of } => {
+        ConfigCommand::Set { pairs, unset, consent, of, .. } => {
+            require_group(of, "to store settings for a new group, add --force")?;
+            alter_with_consent(of, pairs, unset, *consent)
+        }
+        ConfigCommand::Unset { keys, consent, of } => {
             require_group(of, group::SEE_LIST)?;
-            alter(of, &[], keys)
+            alter_with_consent(of, &[], keys, *consent)
         }
         ConfigCommand::Get { keys, all, of } => {
             require_group(of, group::SEE_LIST)?;
@@ -110,6 +112,33 @@ pub(crate) fn row(setting: &Setting) -> Value {
     })
 }
 
+/// Like [`alter`], but first shows the records that the new settings would delete. A script is warned and not asked.
+pub(crate) fn alter_with_consent(
+    target: &ConfigTarget,
+    pairs: &[String],
+    unset: &[String],
+    consent: ConfirmArgs,
+) -> Result<(), CliError> {
+    let is_relevant = retention::may_delete(target, pairs, unset);
+    if consent.dry_run || (is_relevant && !consent.yes) {
+        let subject = send(target, pairs, unset, true)?;
+        let cluster = &mut Cluster::connect_default()?;
+        let loss = retention::Loss::count(cluster, target, pairs, unset)?;
+        if consent.dry_run {
+            let effect = if is_relevant { format!(", which deletes {loss}") } else { String::new() };
+            output::print_message(&format!("would update {subject}{effect}"))?;
+            loss.note_unread(cluster);
+            return Ok(());
+        }
+        if !loss.is_empty() {
+            output::note(&format!("warning: this deletes {loss}"));
+            loss.note_unread(cluster);
+            output::confirm(false, &format!("Update {subject}?"))?;
+        }
+    }
+    alter(target, pairs, unset)
+}
+
 /// Sets and unsets settings in one atomic request.
 pub(crate) fn alter(target: &ConfigTarget, pairs: &[String], unset: &[String]) -> Result<(), CliError> {
     output::print_message(&alter_quietly(target, pairs, unset)?)
@@ -120,6 +149,16 @@ pub(crate) fn alter_quietly(
     target: &ConfigTarget,
     pairs: &[String],
     unset: &[String],
+) -> Result<String, CliError> {
+    Ok(format!("updated {}", send(target, pairs, unset, false)?))
+}
+
+/// Sends the request, and returns a phrase that names the settings and the target.
+fn send(
+    target: &ConfigTarget,
+    pairs: &[String],
+    unset: &[String],
+    validate_only: bool,
 ) -> Result<String, CliError> {
     let set = pairs.iter().map(|text| {
         parse_key_value(text).map(|(key, value)| AlterableConfig {
@@ -142,7 +181,7 @@ pub(crate) fn alter_quietly(
     let mut cluster = Cluster::connect_default()?;
     check_unset(&mut cluster, target, unset)?;
     let resources = vec![AlterConfigsResource { resource_type, resource_name: name.into(), configs }];
-    let request = IncrementalAlterConfigsRequest { resources, validate_only: false };
+    let request = IncrementalAlterConfigsRequest { resources, validate_only };
     let result =
         CliError::single_result(connection_for(&mut cluster, target.broker)?.call(&request)?.responses)?;
     CliError::check(
@@ -151,8 +190,10 @@ pub(crate) fn alter_quietly(
         result.error_message.as_deref(),
     )
     .map_err(|error| explain_unknown_topic(target, error))?;
-    check_filters(&mut cluster, target, pairs);
-    Ok(format!("updated {keys} for {label}"))
+    if !validate_only {
+        check_filters(&mut cluster, target, pairs);
+    }
+    Ok(format!("{keys} for {label}"))
 }
 
 /// Rejects unknown names in `keys`, because Kafka's API deletes them without an error.
@@ -197,15 +238,10 @@ fn check_filters(cluster: &mut Cluster, target: &ConfigTarget, pairs: &[String])
     }
 }
 
-/// Splits a `key=value` argument. If the key ends in `.ms` or `.bytes`, the value may have a unit, as in `7d` or
-/// `10GiB`, and is converted to a plain number. So is each element of a list such as `1s,5m`.
+/// Splits a `key=value` argument, and converts the value with [`convert_setting`].
 pub(crate) fn parse_key_value(text: &str) -> Result<(&str, String), CliError> {
     let invalid =
         || CliError::Usage(format!("{text}: expected key=value, for example retention.ms=86400000"));
     let (key, value) = text.split_once('=').ok_or_else(invalid)?;
-    let numbers = value.split(',').map(|element| convert_unit(key, element).map(|number| number.to_string()));
-    Ok((
-        key,
-        numbers.collect::<Option<Vec<_>>>().map_or_else(|| value.to_owned(), |numbers| numbers.join(",")),
-    ))
+    Ok((key, convert_setting(key, value)))
 }
