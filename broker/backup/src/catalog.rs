@@ -146,7 +146,7 @@ pub(crate) async fn check_complete(driver: &Driver, backup: &BackupId, index_key
     )))
 }
 
-/// Deletes the backup that the operation names.
+/// Deletes the backup that the operation names. The newest readable one that remains then counts as the last backup.
 pub(crate) async fn delete(driver: &Driver) -> Result {
     let id = driver.operation.backup_id;
     driver.confirm_ownership().await?;
@@ -158,7 +158,16 @@ pub(crate) async fn delete(driver: &Driver) -> Result {
             state.last_backup_id = state.last_backup_id.max(id);
         })
         .await?;
-    driver.bucket()?.delete(&driver.own_backup(id).root_key()).await?;
+    let (bucket, deleted) = (&driver.bucket()?, driver.own_backup(id));
+    bucket.delete(&deleted.root_key()).await?;
+    let mut newest_ms = 0;
+    for backup in list(bucket, Some(&deleted.cluster)).await?.iter().rev() {
+        if let Ok(index) = Index::read(bucket, &backup.root_key()).await {
+            newest_ms = index.created_ms;
+            break;
+        }
+    }
+    driver.update(move |state| state.last_success_ms = state.last_success_ms.min(newest_ms)).await?;
     collect_garbage(driver).await
 }
 

@@ -71,6 +71,7 @@ pub(crate) fn run(with_history: bool) -> Result<(), CliError> {
         match attention::list(connection) {
             Ok(list) => {
                 attention::write_text(&list, SYMPTOMS_MAX, &mut symptoms)?;
+                attention::note_unavailable(survey.verdict, &mut symptoms)?;
                 for (name, value) in to_json(&list).as_object().into_iter().flatten() {
                     report[name] = value.clone();
                 }

@@ -62,7 +62,8 @@ pub(super) async fn user(call: &Call, request: Describe) -> Reply<Description> {
         let named = Reference::new(object.kind(), object.vhost(), object.name());
         rights.push(right(named, &granted.names().collect::<Vec<_>>(), "grant", protocols));
         let room = ACCESS_QUEUES_MAX.min(ACCESS_RULES_MAX.saturating_sub(rights.len()));
-        rights.extend(queues.iter().take(room).filter_map(|queue| queue_right(&user, object, granted, queue)));
+        rights
+            .extend(queues.iter().take(room).filter_map(|queue| queue_right(&user, object, granted, queue)));
         notes.extend((queues.len() > room).then(|| format!("the grant on {object} reaches more queues")));
         if sees_all {
             notes.extend(user.ineffective(object, granted));

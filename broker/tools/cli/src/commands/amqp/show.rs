@@ -53,7 +53,17 @@ pub(super) fn describe_queue(api: &mut Api<'_>, name: &str, history: &Value) -> 
     description["protocol"] = "amqp".into();
     if description["dead_letter_queue"].is_null() {
         let route = queues::dead_letter_route(api, name).ok().flatten().filter(|route| !route.is_empty());
-        description["dead_letter_queue"] = route.map(|route| route.join(", ")).into();
+        // Several queues may hold copies of the same dead letters, so their sum would be no count.
+        if let Some([only]) = route.as_deref() {
+            let holder = api.object(&QUEUE, only)?;
+            let stored = api.get(&holder).ok().and_then(|holder| holder["messages"].as_u64());
+            let waiting = description["dead_letters_waiting"].as_u64().unwrap_or(0);
+            description["dead_letters"] = stored.map(|stored| stored + waiting).into();
+        }
+        description["dead_letter_queue"] = route.as_ref().map(|route| route.join(", ")).into();
+        description["dead_letter_queues"] = route.unwrap_or_default().into();
+    } else {
+        description["dead_letter_queues"] = json!([description["dead_letter_queue"]]);
     }
     if !history.is_null() {
         description["history"] = history.clone();
@@ -97,6 +107,7 @@ pub(super) fn describe_exchange(api: &mut Api<'_>, name: &str) -> Result {
     let exchange = api.get(&target)?;
     note_missing_nodes([&exchange]);
     let mut description = row(EXCHANGE.fields(), &exchange);
+    description["missing_nodes"] = items(&exchange["missing_nodes"]).into();
     for (key, role) in [("bindings", "source"), ("incoming_bindings", "destination")] {
         add_bindings(api, &mut description, key, target.clone().join(&["bindings", role]))?;
     }

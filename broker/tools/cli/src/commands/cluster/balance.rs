@@ -99,12 +99,16 @@ pub(crate) fn run(
              add disk space or a node"
         ))
     })?;
-    let reassignments = model.print_reassignments(state, &plan)?;
+    let (reassignments, elections) = model.print_reassignments(state, &plan)?;
     model.print_loads(state, &plan)?;
     let count = pluralize(reassignments.len(), "partition");
     let size = format_size(plan.copy_bytes.iter().sum::<u64>() as i64);
     if is_dry_run {
-        return Ok(format!("{count} would be reassigned, with {size} to copy"));
+        let elections = match elections {
+            0 => String::new(),
+            _ => format!("; {} would return to the preferred replica", pluralize(elections, "leader")),
+        };
+        return Ok(format!("{count} would be reassigned, with {size} to copy{elections}"));
     }
     submit(server, state, &reassignments)?;
     super::wait(server, u64::MAX, ClusterState::operation_in_progress)?;
@@ -211,25 +215,28 @@ impl Model {
         }
     }
 
-    /// Prints and returns the partitions whose replicas or preferred leader change.
+    /// Prints the partitions whose replicas or leader change. Returns the reassignments, and the number of other
+    /// partitions, which need only an election.
     fn print_reassignments<'a>(
         &self,
         state: &'a ClusterState,
         plan: &Plan,
-    ) -> Result<Vec<Reassignment<'a>>, CliError> {
-        let mut reassignments = Vec::new();
+    ) -> Result<(Vec<Reassignment<'a>>, usize), CliError> {
+        let (mut reassignments, mut elections) = (Vec::new(), 0);
         for ((partition, position), planned) in
             self.partitions.iter().zip(&self.positions).zip(&plan.replicas)
         {
-            if partition.replicas == *planned {
-                continue;
-            }
             let current = &state.partitions[*position];
             let replicas: Vec<i32> = planned.iter().map(|node| self.node_ids[*node]).collect();
+            let is_reassigned = partition.replicas != *planned;
+            if !is_reassigned && current.leader == replicas[0] {
+                continue;
+            }
             let copies = planned.iter().filter(|node| !partition.replicas.contains(node)).count();
             let copy_bytes = copies as u64 * partition.usage.size_bytes;
             let cost = match copies {
-                0 => "leader change".to_owned(),
+                0 if is_reassigned => "leader change".to_owned(),
+                0 => format!("leader returns from node {}", current.leader),
                 _ if current.is_in_memory => "loses its records".to_owned(),
                 _ => format!("{} to copy", format_size(copy_bytes as i64)),
             };
@@ -238,6 +245,8 @@ impl Model {
                 "partition": current.index,
                 "replicas": current.replicas,
                 "new_replicas": replicas,
+                "leader": current.leader,
+                "new_leader": replicas[0],
                 "copy_bytes": copy_bytes,
             });
             output::print(&row, |_| {
@@ -246,9 +255,10 @@ impl Model {
                     current.topic, current.index, current.replicas
                 )
             })?;
-            reassignments.push(Reassignment { current, replicas });
+            elections += usize::from(!is_reassigned);
+            reassignments.extend(is_reassigned.then_some(Reassignment { current, replicas }));
         }
-        Ok(reassignments)
+        Ok((reassignments, elections))
     }
 
     /// Prints the load of each node before and after the plan, and the notes. Unknown figures are null.

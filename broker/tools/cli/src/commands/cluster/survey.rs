@@ -28,7 +28,7 @@ pub(crate) struct Survey {
     pub(crate) state: ClusterState,
     /// The responses of the brokers, in the order of [`ClusterState::brokers`]. `None` if there was none.
     pub(crate) details: Vec<Option<BrokerDetails>>,
-    verdict: Verdict,
+    pub(crate) verdict: Verdict,
     problems: Vec<String>,
 }
 
