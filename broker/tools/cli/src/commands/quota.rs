@@ -1,5 +1,7 @@
 //! `corelane quota`: manages quotas for users and client IDs (KIP-546).
 
+mod conflicts;
+
 use broker_client::connection::Connection;
 use broker_client::error::CliError;
 use broker_client::{client_settings, output};
@@ -38,6 +40,10 @@ pub(crate) fn run(command: &QuotaCommand) -> Result<(), CliError> {
                 Some(OpData { key: quota.name().into(), value: Float64(rate?), remove: false })
             });
             alter(&mut connection, of, ops.collect())?;
+            let quotas: Vec<_> = rates.iter().filter_map(|(quota, rate)| rate.map(|_| *quota)).collect();
+            // The quota is set, even if the caller may not describe the others or list connections.
+            conflicts::note_overrides(&describe(&mut connection).unwrap_or_default(), of, &quotas);
+            conflicts::note_exempt_clients(&mut connection, of, &quotas);
             output::print_message("quota set")
         }
         QuotaCommand::Delete(of) => {
