@@ -9,7 +9,8 @@
 //! standard error, followed by the command's standard output.
 //!
 //! With `"remember":true`, a call only checks its `login`, and the response line has a `session` token if that
-//! succeeds. Later calls can pass this `session` instead of `login`, until `POST /console/logout` ends it.
+//! succeeds. Later calls can pass this `session` instead of `login`, until `POST /console/logout` ends it
+//! or the broker rejects its credentials.
 //!
 //! `GET /console/health` and `GET /console/history` return what this node knows about the whole cluster. They
 //! need no login, because they reveal no more than `/metrics` does.
@@ -45,7 +46,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
-use crate::limits::{CONSOLE_CALL_TIMEOUT, CONSOLE_INPUT_BYTES_MAX, CONSOLE_OUTPUT_BYTES_MAX};
+use crate::limits::{
+    CONSOLE_CALL_TIMEOUT, CONSOLE_INPUT_BYTES_MAX, CONSOLE_LOGIN_REJECTED, CONSOLE_OUTPUT_BYTES_MAX,
+};
 use crate::listener::PeerInfo;
 use crate::observer::cluster_report;
 use crate::permits::{Permit, Permits};
@@ -64,6 +67,8 @@ pub(crate) const SECURITY_HEADERS: [(&str, &str); 3] = [
 ];
 /// A command that succeeds for every authenticated user.
 const LOGIN_CHECK: [&str; 4] = ["topic", "list", "--count", "0"];
+const SESSION_ENDED: (StatusCode, &str) =
+    (StatusCode::UNAUTHORIZED, "The session has ended. Log in again.\n");
 const RECENT_IDS_MAX: usize = 1024;
 /// The output size up to which a response holds no permit, and the limit on the standard error that is
 /// returned.
@@ -342,7 +347,7 @@ async fn call(
         call["words"] = json!(LOGIN_CHECK);
     } else if let Some(token) = call["session"].as_str() {
         let Some(login) = console.sessions.lock().await.resume(token, Instant::now()) else {
-            return (StatusCode::UNAUTHORIZED, "The session has ended. Log in again.\n").into_response();
+            return SESSION_ENDED.into_response();
         };
         call["login"] = login;
     }
@@ -368,6 +373,10 @@ async fn call(
     let running = console.run(caller, json!({ "call": call }), &mut bytes, &mut stderr_bytes);
     let exit = timeout(CONSOLE_CALL_TIMEOUT, running).await;
     match exit.unwrap_or(Ok(None)) {
+        Ok(Some(CONSOLE_LOGIN_REJECTED)) => {
+            console.sessions.lock().await.end(call["session"].as_str().unwrap_or_default());
+            SESSION_ENDED.into_response()
+        }
         Ok(code) => {
             stderr_bytes.truncate(SMALL_OUTPUT_BYTES);
             let permit = (bytes.len() > SMALL_OUTPUT_BYTES).then_some(permit);

@@ -30,6 +30,8 @@ pub const CONSOLE_PERMIT_TIMEOUT: Duration = Duration::from_secs(2 * CONSOLE_CAL
 pub const CONSOLE_SESSIONS_MAX: usize = 256;
 /// A console login session ends when it has not been used for this long.
 pub const CONSOLE_SESSION_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// The exit code with which a console command reports that the broker has rejected its session's credentials.
+pub const CONSOLE_LOGIN_REJECTED: i32 = 77;
 /// The memory limit of a console command.
 pub const CONSOLE_MEMORY_BYTES_MAX: u64 = 256 << 20;
 /// The limit on a console command's standard output.

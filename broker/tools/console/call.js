@@ -1,8 +1,16 @@
 // Runs CLI commands through the admin port. The console reads and changes cluster state by running `corelane`
 // commands with --json.
 
+/** While a request is pending, the node is probed at this interval. A command may take much longer. */
+const PROBE_INTERVAL_MS = 2000;
+/** How long the node may take to answer a probe. A change gets longer, because giving up can interrupt it. */
+const [PROBE_TIMEOUT_MS, CHANGE_PROBE_TIMEOUT_MS] = [5000, 20_000];
+
+/** The failure of a request to which the node gave no response. */
+export class Unreachable extends Error {}
+
 /** Examples of the positions that --from, --to and --before accept. */
-export const POSITION_HINT = "beginning, end, an offset, -10, 2h, yesterday, 2026-01-31T08:30";
+export const POSITION_HINT = "beginning, end, an offset, -10, 2h, yesterday, 2026-01-31T08:30 (UTC)";
 
 /** The form field for --force in the commands that name a user. */
 export const UNKNOWN_USER_FIELD = {
@@ -46,14 +54,49 @@ export async function logIn(login) {
 export async function logOut() {
   const request = { method: "POST", headers: headers(), body: JSON.stringify({ session: session.login?.token }) };
   delete sessionStorage.login;
-  await fetch("console/logout", request);
+  await fetch("console/logout", { ...request, signal: AbortSignal.timeout(PROBE_TIMEOUT_MS) }).catch(() => {});
 }
 
-/** Fetches a JSON document from the admin port. Returns null if that fails. */
-export const fetchJson = (path) =>
-  fetch(path, { headers: headers() })
-    .then((response) => response.json())
-    .catch(() => null);
+/** The pending probes, by their timeout. Requests share them, because a browser opens only six connections. */
+const probes = new Map();
+
+/** Returns whether the node answers in time. */
+function probe(timeoutMs) {
+  if (!probes.has(timeoutMs)) {
+    const response = fetch("console/about", { signal: AbortSignal.timeout(timeoutMs) }).then((it) => it.text());
+    const isAlive = response.then(() => true).catch(() => false);
+    probes.set(timeoutMs, isAlive.finally(() => probes.delete(timeoutMs)));
+  }
+  return probes.get(timeoutMs);
+}
+
+/** Sends a request and returns the body of its response. It waits only as long as the node answers probes. */
+async function send(path, { signal, isChange, ...init }) {
+  const [token, watchdog] = [session.login?.token, new AbortController()];
+  const timer = setInterval(async () => {
+    if (!(await probe(isChange ? CHANGE_PROBE_TIMEOUT_MS : PROBE_TIMEOUT_MS))) watchdog.abort();
+  }, PROBE_INTERVAL_MS);
+  let response, text;
+  try {
+    const signals = signal ? [signal, watchdog.signal] : [watchdog.signal];
+    response = await fetch(path, { ...init, headers: headers(), signal: AbortSignal.any(signals) });
+    text = await response.text();
+  } catch {
+    const problem = watchdog.signal.aborted ? "The broker does not respond." : "Cannot reach the broker.";
+    throw new Unreachable(isChange ? `${problem} Check whether the command took effect.` : problem);
+  } finally {
+    clearInterval(timer);
+  }
+  if (response.status === 401 && token && token === session.login?.token) {
+    delete sessionStorage.login;
+    dispatchEvent(new Event("loggedout"));
+  }
+  if (!response.ok) throw new Error(text);
+  return text;
+}
+
+/** Fetches a JSON document from the admin port. Throws if that fails. */
+export const fetchJson = async (path, signal) => JSON.parse(await send(path, { signal }));
 
 /**
  * Runs a command and returns its exit code (null if it exceeded a limit), its standard error and the JSON
@@ -64,20 +107,7 @@ export const runCommand = (args, { input, id, signal } = {}) =>
 
 async function call(request, signal) {
   const body = JSON.stringify(request);
-  const response = await fetch("console/call", {
-    method: "POST",
-    headers: headers(),
-    body,
-    signal,
-  }).catch(() => {
-    throw new Error("Cannot reach the broker.");
-  });
-  const text = await response.text();
-  if (response.status === 401 && request.session === session.login?.token) {
-    delete sessionStorage.login;
-    dispatchEvent(new Event("loggedout"));
-  }
-  if (!response.ok) throw new Error(text);
+  const text = await send("console/call", { method: "POST", body, signal, isChange: request.id !== undefined });
   const [{ code, said, session: token }, ...values] = text
     .split("\n")
     .slice(0, -1)

@@ -40,6 +40,7 @@ function details(name) {
   const letters = deadLetters(group, { isShareGroup: false });
   const remove = action("Delete", `Delete function ${name}`, {
     warning: "Stop its runners first. If the function is started again, it processes all records again.",
+    count: true,
     args: () => command("function delete", [name]),
     redirect: "#/functions",
   });
@@ -48,7 +49,7 @@ function details(name) {
     tools: [h("a", { href: route("groups", group) }, "Consumer group"), remove],
     parts: [summary, lag, partitions, runners, ...letters.parts],
     isPaused: letters.isPaused,
-    async refresh(read) {
+    async refresh(read, isPaused) {
       const [description] = await read(command("function describe", [name]));
       summary.show({
         State: state(description),
@@ -63,7 +64,7 @@ function details(name) {
       runners.show(description.members);
       const [[{ history }]] = await Promise.all([
         read(command("group describe", [group], "--history")),
-        letters.refresh(read, description),
+        isPaused || letters.refresh(read, description),
       ]);
       lag.show(history);
     },

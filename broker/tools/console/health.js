@@ -2,14 +2,14 @@
 
 import { h, patch, route } from "./view.js";
 
-const CLASSES = { healthy: "good", degraded: "warning", unavailable: "bad" };
+const CLASSES = { healthy: "good", degraded: "warning", unavailable: "bad", unknown: "warning" };
 const capitalize = (text) => text[0].toUpperCase() + text.slice(1);
 
 export const healthLabel = (health) => h("span", { class: CLASSES[health] }, capitalize(health));
 
 /**
  * Returns a panel that is hidden while the cluster is healthy. `show` takes the `health` and `problems`
- * that `corelane status` prints, or null if they are unknown. Without `hasDetails`, the panel links to the
+ * that `corelane status` prints, or null to hide the panel. Without `hasDetails`, the panel links to the
  * Overview page.
  */
 export function healthPanel() {
@@ -23,7 +23,7 @@ export function healthPanel() {
       h(
         "div",
         { class: "bar" },
-        h("h2", { class: CLASSES[status.health] }, `The cluster is ${status.health}`),
+        h("h2", { class: CLASSES[status.health] }, `The cluster${status.health === "unknown" ? "'s health" : ""} is ${status.health}`),
         details,
       ),
       h(

@@ -25,6 +25,7 @@ const GROUPS = {
   ],
   Clients: [
     ["connections", "Connections"],
+    ["top", "Top clients"],
     ["groups", "Groups"],
     ["transactions", "Transactions", "transactions"],
     ["amqp", "AMQP", "amqp", "stomp"],
@@ -92,6 +93,11 @@ export function showStatus(status) {
   sessionStorage.features = JSON.stringify(features);
   ownAttention.show(status);
   draw();
+}
+
+/** Hides the badge, and lets the next refresh load the status, for example for another user. */
+export function forgetStatus() {
+  [badge.hidden, expiresAt] = [true, 0];
 }
 
 /** Loads the status, unless it is recent. If that fails, the menu stays as it is. */

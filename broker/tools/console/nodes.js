@@ -70,7 +70,7 @@ function balanceReport(results) {
   ]);
   loads.classList.add("wide");
   loads.show(summary.nodes);
-  const changes = table("Planned changes", ["topic", "partition", "replicas", "new_replicas", toCopy], {
+  const changes = table("Planned changes", ["topic", "partition", "leader", "new_leader", "replicas", "new_replicas", toCopy], {
     empty: "No changes.",
   });
   changes.show(results.filter((result) => result.topic));
@@ -100,6 +100,7 @@ export function nodes() {
     report: balanceReport,
   });
   const clear = action("Clear", "Clear loss reports", {
+    count: true,
     args: () => command("cluster clear-losses", [], "--yes"),
     warning: "The reports are removed and no longer degrade the health. The files with the records are kept.",
   });

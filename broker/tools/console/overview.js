@@ -50,7 +50,7 @@ function protocolTable() {
       messages != null && h("small", { class: "wrapped" }, `${count(messages)} messages/s`),
     ],
   });
-  const discarded = (row) => (row.discarded ? h("a", { href: route("discards") }, count(row.discarded)) : "0");
+  const discarded = (row) => (row.discarded ? h("a", { href: route("discards") }, count(row.discarded)) : count(row.discarded));
   const columns = [
     PROTOCOL_COLUMN,
     traffic("in", "In"),
@@ -136,7 +136,7 @@ export function overview() {
   async function refreshStatus(read) {
     const [status] = await read(["status", "--history"]).catch((error) => {
       // Do not leave an earlier verdict on display.
-      summary.show({});
+      summary.show({ Health: healthLabel("unknown") });
       attention.show(null);
       throw error;
     });

@@ -39,7 +39,8 @@ export function routeTest(requestedTab, query) {
     dispatchEvent(new Event("changed"));
     return false;
   };
-  async function refresh(read) {
+  async function refresh(read, isPaused) {
+    if (isPaused) return;
     list.hidden = notes.hidden = true;
     if (!fields.every(({ name }) => entered.has(name))) return;
     const options = fields.map(({ name, lines }) => (lines ? optionPerLine : option)(`--${name}`, entered.get(name)));

@@ -2,7 +2,7 @@
 
 import { action } from "./action.js";
 import { command, option } from "./call.js";
-import { count, h, link, size, statusLabel, sum, table, tiles } from "./view.js";
+import { columnTotal, count, h, link, size, statusLabel, sum, table, tiles } from "./view.js";
 
 const NO_BUCKET =
   "No bucket is configured. To set one up, restart every node with --set remote.log.storage.system.enable=true --set remote.log.storage.url=s3://BUCKET/PREFIX.";
@@ -51,7 +51,7 @@ export function tiering() {
     for (const part of [check, adopt, nodes]) part.hidden = !status.url;
     summary.show({
       "In the bucket": size(sum(status.partitions, (row) => row.remote_bytes)),
-      "On the leaders": size(sum(status.partitions, (row) => row.local_bytes)),
+      "On the leaders": size(columnTotal(status.partitions, "local_bytes")),
       "Stalled partitions": count(status.partitions.filter((row) => row.problem).length),
     });
     nodes.show(status.nodes);
