@@ -67,6 +67,10 @@ settings! {
         /// topics with the most bytes produced, fetched and stored are chosen. The same limit applies separately to
         /// the metrics of timers. These metrics expose topic names regardless of ACLs.
         "metrics.topic.series.max" => topic_series_max: u32 = Some("1000"), check: Check::Between(0, 10_000);
+        /// The maximum number of clients whose traffic and throttling a node exports as metrics; 0 disables them.
+        /// These metrics expose user names and client IDs regardless of ACLs. The default is therefore 0 on a node
+        /// with authorization, and otherwise 100.
+        "metrics.client.series.max" => client_series_max: Option<u32> = None, check: Check::Between(0, 10_000);
         /// The directory with the Kafka client properties files that links name in --config. They hold the TLS and
         /// SASL settings for other clusters, and must be present on every node.
         "link.config.dir" => link_config_dir: Option<String> = None, check: Check::NotEmpty;

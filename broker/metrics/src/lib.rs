@@ -8,6 +8,7 @@
 
 pub mod activity;
 pub mod attention;
+pub mod clients;
 pub mod discards;
 pub mod health;
 pub mod process;
@@ -228,6 +229,9 @@ reactor::metrics! {
         logins: Counter => Connections Summed "corelane_logins_total"
             "successful SASL authentications, including re-authentications"
             "";
+        old_password_logins: Counter => Connections Summed "corelane_old_password_logins_total"
+            "authentications with a password that a rotation has replaced"
+            "grows: a client still lacks the [new password](../operate/users.md#rotate-a-password)";
         open_listeners: Gauge => Connections Summed "corelane_listeners_open"
             "non-loopback listeners that require neither SASL nor a client certificate"
             "above 0 on an untrusted network: see [security.md](../operate/security.md)";
@@ -240,13 +244,13 @@ reactor::metrics! {
             "grows unexpectedly: one of these limits is being reached";
         client_throttle_us: Counter => Connections Summed "corelane_client_throttle_seconds_total"
             "time that clients were throttled for exceeding their byte rate quotas"
-            "grows unexpectedly: `corelane quota list` shows the configured quotas";
+            "grows unexpectedly: `corelane connection top` shows the throttled clients";
         request_throttle_us: Counter => Connections Summed "corelane_request_throttle_seconds_total"
             "time that clients were throttled for exceeding `request_percentage`"
-            "grows unexpectedly: `corelane quota list` shows the configured quotas";
+            "grows unexpectedly: `corelane connection top` shows the throttled clients";
         mutation_throttle_us: Counter => Connections Summed "corelane_mutation_throttle_seconds_total"
             "time that clients were throttled for exceeding `controller_mutation_rate`"
-            "grows unexpectedly: `corelane quota list` shows the configured quotas";
+            "grows unexpectedly: `corelane connection top` shows the throttled clients";
         async_batches: Counter => Storage Summed "corelane_async_batches_total"
             "batches of asynchronous topics and queues that could be acknowledged \
              before their sync" "";
@@ -580,6 +584,8 @@ pub struct ShardSnapshot {
     pub is_isolated: bool,
     /// The number of open connections.
     pub connections: u64,
+    /// The counters of the clients with the most traffic, as sampled a few seconds ago.
+    pub clients: std::sync::Arc<[clients::ClientTotals]>,
     /// The number of calls from other shards that are queued here.
     pub mesh_queued: u64,
     /// The usage of request frame memory.

@@ -7,6 +7,45 @@ use crate::{Page, Paged};
 crate::operations! {
     "connections/list": List => Page<Connection>;
     "connections/close": Close => Closed;
+    "connections/top": Top => Page<ClientLoad>;
+}
+
+/// The client ID of the web console's connections.
+pub const CONSOLE_CLIENT_ID: &str = "corelane-console";
+/// The client ID or user of a [`ClientLoad`] that adds up light clients, because there are too many to name.
+pub const OTHERS: &str = "(others)";
+
+/// Lists the clients that have had traffic or throttling in the last sampling interval, on all nodes and in one page.
+#[derive(Debug, Default, Clone, Serialize, Deserialize)]
+pub struct Top {
+    /// A part of the user or client ID, in any case.
+    pub text: Option<String>,
+    /// The protocol, such as `amqp`.
+    pub protocol: Option<String>,
+    /// Whether to add up the clients of each user.
+    #[serde(default)]
+    pub by_user: bool,
+}
+
+/// The current load of a client or of a user, including connections that have closed since.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ClientLoad {
+    /// The user name, which is empty for connections that have not authenticated.
+    pub user: String,
+    /// See [`Connection::client_id`]. It is `None` in the sum of a user.
+    pub client_id: Option<String>,
+    /// See [`Connection::protocol`]. It is `None` in the sum of a user.
+    pub protocol: Option<String>,
+    /// The IP address of the connection with the most traffic.
+    pub host: Option<String>,
+    /// The number of connections that have had traffic or throttling.
+    pub connections: u64,
+    /// The bytes received per second.
+    pub in_byte_rate: u64,
+    /// The bytes sent per second.
+    pub out_byte_rate: u64,
+    /// The share of the time in which quotas have paused the most throttled connection.
+    pub throttled_percent: u8,
 }
 
 /// Lists the connections that match all given fields, by node and shard.
@@ -84,6 +123,12 @@ pub struct Connection {
     pub idle_ms: u64,
     /// The total bytes received and sent.
     pub traffic_bytes: u64,
+    /// The bytes received per second. A node of 0.1.0 reports rates only for AMQP, MQTT and STOMP.
+    pub in_byte_rate: Option<u64>,
+    /// The bytes sent per second.
+    pub out_byte_rate: Option<u64>,
+    /// The share of the time in which quotas have paused the connection.
+    pub throttled_percent: Option<u8>,
     /// The state of an AMQP, MQTT or STOMP client that has logged in.
     #[serde(flatten)]
     pub session: Option<Session>,
@@ -104,10 +149,6 @@ pub struct Session {
     pub blocked: bool,
     /// The heartbeat interval, or 0.
     pub heartbeat_seconds: u16,
-    /// The bytes received per second.
-    pub in_byte_rate: u64,
-    /// The bytes sent per second.
-    pub out_byte_rate: u64,
     /// The number of channels.
     pub channels: usize,
     /// The deliveries that the client has not settled, on all channels. It is unknown for MQTT.

@@ -16,6 +16,7 @@ pub mod auth;
 pub mod backlog;
 pub mod barrier;
 pub mod client_keys;
+pub mod client_load;
 pub mod context;
 pub mod directory;
 pub mod discards;

@@ -115,6 +115,10 @@ pub(crate) const FETCH_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const FETCH_PAUSE_MAX: Duration = Duration::from_secs(3);
 /// The number of characters of a client ID that are kept for the connection listing.
 pub(crate) const LISTED_CLIENT_ID_CHARS_MAX: usize = 64;
+/// The number of clients in a table of their load, at about 250 bytes each.
+pub(crate) const LOAD_CLIENTS_MAX: usize = 1_024;
+/// The number of [`ACTIVITY_INTERVAL`]s for which an idle client keeps its metrics.
+pub(crate) const LOAD_IDLE_SAMPLES_MAX: u32 = 120;
 /// The number of topics that a connection remembers having read, and also having written, at 8 bytes each.
 pub(crate) const USED_TOPICS_MAX: usize = 128;
 /// The per-connection allowance: the most memory that a long-polling connection uses, excluding its requests

@@ -85,6 +85,9 @@ pub fn spawn(context: &Rc<Context>) {
     traffic::register(context);
     groups::spawn(context);
     reactor::spawn(Priority::Background, "partition-scan", scan_partitions(Rc::clone(context))).detach();
+    let connections = Rc::clone(&context.connections);
+    reactor::spawn(Priority::Background, "client-load", async move { connections.sample_load().await })
+        .detach();
     if context.shard.index == MONITOR_SHARD {
         reactor::spawn(Priority::Background, "health", watch_cluster(Rc::clone(context))).detach();
         reactor::spawn(Priority::Background, "attention", attention::watch(Rc::clone(context))).detach();

@@ -2,6 +2,7 @@
 //! throttling (KIP-219). A throttled client gets an immediate response with the throttle time, is muted for
 //! that long, and loses no data.
 
+mod load;
 mod requests;
 
 use std::time::{Duration, Instant};

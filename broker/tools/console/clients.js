@@ -1,12 +1,24 @@
-// The Connections, ACLs and Quotas pages.
+// The Connections, Top clients, ACLs and Quotas pages.
 
 import { action } from "./action.js";
 import { UNKNOWN_USER_FIELD, command, option, session } from "./call.js";
 import { cappedTable, selector } from "./lists.js";
 import { PROTOCOL_COLUMN, VHOST_COLUMN, protocolName, resourceLink } from "./resources.js";
-import { h, route, table, statusLabel } from "./view.js";
+import { field, h, route, table, statusLabel } from "./view.js";
 
 const HTTP_PROXY_CLIENT_ID = "corelane-http";
+const CONSOLE_CLIENT_ID = "corelane-console";
+/** The client ID or user of a row that adds up light clients. */
+const OTHERS = "(others)";
+const LOAD_COLUMNS = [
+  { key: "in_byte_rate", title: "In", bar: true },
+  { key: "out_byte_rate", title: "Out", bar: true },
+  {
+    key: "throttled_percent",
+    title: "Throttled",
+    show: ({ throttled_percent: percent }) => h("span", { class: percent > 0 && "warning" }, percent == null ? "–" : `${percent}%`),
+  },
+];
 const RESOURCES = { Topic: "--topic", Group: "--group", TransactionalId: "--transactional-id", Cluster: "--cluster" };
 const OPERATIONS = [
   "read",
@@ -87,14 +99,18 @@ export function connections(protocol = "", vhost = "", text = "") {
     "listener",
     "age_ms",
     "idle_ms",
-    { key: "traffic_bytes", bar: true },
+    "traffic_bytes",
+    ...LOAD_COLUMNS.map((column) => ({ ...column, bar: false, isRelevant: column.show && Boolean })),
     { title: "Actions", show: (row) => closeConnection("Close", `Close ${row.address}`, () => row) },
   ];
   const title = text ? `Client connections that match ${text}` : "Client connections";
-  const list = cappedTable(title, columns, { text, tools: [protocols, vhosts], empty: "No connections.", narrow: ["client_id"] });
+  // Any client can choose the console's ID, so its connections are only folded away.
+  const own = field({ label: "Show the console's own", type: "checkbox", onchange: () => dispatchEvent(new Event("changed")) });
+  const list = cappedTable(title, columns, { text, tools: [protocols, vhosts, own], empty: "No connections.", narrow: ["client_id"] });
   const byTraffic = (a, b) => b.traffic_bytes - a.traffic_bytes;
   async function refresh(read) {
-    const rows = await list.load(read, "connection list", option("--protocol", protocol), option("--vhost", vhost));
+    const all = await list.load(read, "connection list", option("--protocol", protocol), option("--vhost", vhost));
+    const rows = all.filter((row) => own.control.checked || row.client_id !== CONSOLE_CLIENT_ID);
     protocols.show(protocol ? ["amqp", "kafka", "mqtt", "rocketmq", "stomp"] : rows.map((row) => row.protocol));
     vhosts.show(rows.map((row) => row.vhost));
     const proxyRows = httpProxyRows(rows);
@@ -103,6 +119,32 @@ export function connections(protocol = "", vhost = "", text = "") {
     list.show(rows.sort(byTraffic));
   }
   return { title: "Connections", menu: "connections", parts: [proxies, list], refresh };
+}
+
+/** Returns the current traffic and throttling of each user and client, at #/top/PROTOCOL. */
+export function topClients(protocol = "") {
+  const protocols = selector("Protocol", protocol, (value) => route("top", value), protocolName);
+  protocols.show(["amqp", "kafka", "management", "mqtt", "rocketmq", "stomp"]);
+  const nameColumn = (key) => ({
+    key,
+    show: ({ [key]: name }) =>
+      name && name !== OTHERS ? h("a", { class: "name", href: route("connections", protocol, "", name) }, name) : name || "–",
+  });
+  const options = { empty: "No client had traffic.", narrow: ["in_byte_rate", "out_byte_rate"] };
+  const clients = table(
+    "Load by client",
+    [nameColumn("client_id"), "user", PROTOCOL_COLUMN, ...LOAD_COLUMNS, "connections", "host"],
+    options,
+  );
+  const users = table("Load by user", [nameColumn("user"), ...LOAD_COLUMNS, "connections"], options);
+  const legend = h("small", {}, "The last 5 seconds on all nodes. Throttled is the share of that time in which quotas paused a connection.");
+  async function refresh(read) {
+    const load = (by) => read(command("connection top", [], "--by", by, option("--protocol", protocol)));
+    const [[clientRows], [userRows]] = await Promise.all(["client", "user"].map(load));
+    clients.show(clientRows);
+    users.show(userRows);
+  }
+  return { title: "Top clients", tools: [protocols], parts: [legend, clients, users], refresh };
 }
 
 export function acls() {

@@ -2,6 +2,7 @@
 
 mod amqp_families;
 mod backup_families;
+mod client_families;
 mod cluster_families;
 mod families;
 mod move_families;

@@ -15,6 +15,7 @@ use storage::StoreStats;
 
 use super::amqp_families::AMQP_FAMILIES;
 use super::backup_families::BACKUP_FAMILIES;
+use super::client_families::CLIENT_FAMILIES;
 use super::cluster_families::CLUSTER_FAMILIES;
 use super::families::{FAMILIES, Family, Reader, Scrape, Series, by_shard, sum, unlabeled};
 use super::move_families::MOVE_FAMILIES;
@@ -106,6 +107,7 @@ fn families() -> impl Iterator<Item = &'static Family> {
         AMQP_FAMILIES,
         TIMER_FAMILIES,
         TRAFFIC_FAMILIES,
+        CLIENT_FAMILIES,
     ]
     .into_iter()
     .flatten()

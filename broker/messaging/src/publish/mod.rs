@@ -133,7 +133,7 @@ impl Publisher {
             routes_through_pauses: false,
             skips_rejecting: Cell::new(false),
             has_had_extra_keys: Cell::new(false),
-            namespace_rate: NamespaceRate::new(&messaging.context, &client.vhost),
+            namespace_rate: NamespaceRate::new(&messaging.context, &client.vhost, client.connection),
         }
     }
 
@@ -308,6 +308,9 @@ impl Publisher {
                 let context = &self.sender.messaging.context;
                 let delay = throttle::charge_to(context, Quota::ProducerByteRate, &limit, bytes).await;
                 self.throttled_until.set((!delay.is_zero()).then(|| reactor::now() + delay));
+                if let Some(id) = self.client.connection {
+                    context.connections.count_throttle(id, delay);
+                }
             }
         }
         if let Some(deadline) = self.throttled_until.get() {

@@ -17,6 +17,8 @@ use crate::limits::NAMESPACE_TURN_BYTES_MAX;
 pub(super) struct NamespaceRate {
     context: Rc<Context>,
     vhost: Str,
+    /// The ID of the publisher's connection on this shard, if it has one.
+    connection: Option<u64>,
     /// The size of the current turn, or `None` if the rate is not limited.
     turn_bytes: Cell<Option<usize>>,
     uncharged_bytes: Cell<usize>,
@@ -24,10 +26,11 @@ pub(super) struct NamespaceRate {
 }
 
 impl NamespaceRate {
-    pub(super) fn new(context: &Rc<Context>, vhost: &Str) -> Self {
+    pub(super) fn new(context: &Rc<Context>, vhost: &Str, connection: Option<u64>) -> Self {
         let rate = Self {
             context: Rc::clone(context),
             vhost: vhost.clone(),
+            connection,
             turn_bytes: Cell::new(None),
             uncharged_bytes: Cell::new(0),
             throttled_until: Cell::new(None),
@@ -64,6 +67,9 @@ impl NamespaceRate {
         if self.throttled_until.get().is_none() {
             let delay = self.take_charges().apply(&self.context).await;
             self.throttled_until.set((!delay.is_zero()).then(|| reactor::now() + delay));
+            if let Some(id) = self.connection {
+                self.context.connections.count_throttle(id, delay);
+            }
         }
         if let Some(deadline) = self.throttled_until.get() {
             reactor::sleep_until(deadline).await;

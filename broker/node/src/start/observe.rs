@@ -85,6 +85,7 @@ fn snapshot(messaging: &Messaging, links: &LinkMetrics) -> ShardSnapshot {
         disk: context.config.disk_of(shard.index),
         is_isolated: context.is_isolated(),
         connections: context.connections.count() as u64,
+        clients: context.connections.client_totals(),
         mesh_queued: (context.mesh.queued_calls() + context.produce_mesh.queued_calls()) as u64,
         requests: request_budget(context, messaging),
         memory: memory_usage(messaging, queue_bytes),

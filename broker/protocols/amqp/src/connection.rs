@@ -168,7 +168,7 @@ impl<P: Protocol> Reader<'_, P> {
         activity.frame_read(false);
         activity.request_completed();
         received.update(|total| total + run.len() as u64);
-        self.connection.context.shard.metrics.received_bytes.add(run.len() as u64);
+        self.connection.count_received(run.len());
         Ok(run)
     }
 

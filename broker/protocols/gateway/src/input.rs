@@ -76,7 +76,7 @@ impl Input {
         let received = self.stream.receive(&mut self.buffer).await;
         connection.activity.frame_blocked();
         let bytes = received.ok_or(InputError::Closed)?;
-        connection.context.shard.metrics.received_bytes.add(bytes as u64);
+        connection.count_received(bytes);
         Ok(bytes)
     }
 

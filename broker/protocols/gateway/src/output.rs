@@ -365,6 +365,7 @@ impl Output {
                 Charges::of(context, Quota::ConsumerByteRate, Subject::Vhost(&self.client.vhost), bytes);
             let pause = pause.max(charges.apply(context).await);
             if !pause.is_zero() {
+                context.connections.count_throttle(self.info.peer.connection, pause);
                 let _ = reactor::timeout(pause, self.wait_until(|| !self.accepts_deliveries.get())).await;
             }
         }

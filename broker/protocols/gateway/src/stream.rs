@@ -61,7 +61,7 @@ impl ByteStream {
             }
             _ => {}
         }
-        connection.context.shard.metrics.received_bytes.add(buffer.len() as u64);
+        connection.count_received(buffer.len());
         Some((stream.clone(), Input::new(stream, buffer)))
     }
 

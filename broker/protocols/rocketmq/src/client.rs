@@ -140,7 +140,9 @@ impl Client {
     pub(crate) async fn charge_quota(&self, quota: Quota, queue: Queue, bytes: usize) -> Duration {
         let (context, subject) = (self.context(), Subject::Topic(TopicRef::Id(queue.id().topic)));
         let own = throttle::charge(context, quota, &self.caller(&self.session()), bytes).await;
-        own.max(Charges::of(context, quota, subject, bytes).apply(context).await)
+        let pause = own.max(Charges::of(context, quota, subject, bytes).apply(context).await);
+        context.connections.count_throttle(self.peer().connection, pause);
+        pause
     }
 
     /// Like [`Self::charge_quota`], but waits for the throttle time, or until the connection closes.

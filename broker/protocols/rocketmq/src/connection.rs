@@ -136,6 +136,7 @@ impl RocketMq {
                 let pause = self.dispatch(request).await;
                 let pause = pause.max(throttle::charge_cpu_time(context, &client.caller(&session)).await);
                 if !pause.is_zero() {
+                    context.connections.count_throttle(client.peer().connection, pause);
                     let hangup = connection.stream.socket().peer_closed();
                     unless_closing(client, pin!(reactor::timeout(pause, hangup))).await;
                 }
@@ -209,7 +210,7 @@ async fn next_request(
     };
     let reason = match frame? {
         Ok(Frame { bytes, permit }) => {
-            context.shard.metrics.received_bytes.add((WORD_BYTES + bytes.len()) as u64);
+            client.connection.count_received(WORD_BYTES + bytes.len());
             match Command::decode(bytes) {
                 Ok(command) => {
                     activity.frame_read(false);

@@ -79,7 +79,7 @@ impl Connection {
         let sent = send::send_all(self, frames, release_queued).await;
         self.activity.set_sending(false);
         self.activity.half_close_if_due();
-        self.context.shard.metrics.sent_bytes.add(sent?);
+        self.count_sent(sent?);
         Ok(())
     }
 
@@ -90,8 +90,21 @@ impl Connection {
             return Ok(vec![bytes]);
         }
         let (sent, rest) = self.stream.send_now(vec![bytes]).await;
-        self.context.shard.metrics.sent_bytes.add(sent? as u64);
+        self.count_sent(sent? as u64);
         Ok(rest)
+    }
+
+    /// Counts bytes that the protocol has received, for the shard and for the client.
+    #[inline]
+    pub fn count_received(&self, bytes: usize) {
+        self.context.shard.metrics.received_bytes.add(bytes as u64);
+        self.context.connections.count_traffic(&self.activity, bytes as u64, 0);
+    }
+
+    #[inline]
+    fn count_sent(&self, bytes: u64) {
+        self.context.shard.metrics.sent_bytes.add(bytes);
+        self.context.connections.count_traffic(&self.activity, 0, bytes);
     }
 
     /// Closes the connection after the last send, which also wakes a task that is blocked in a receive. If
@@ -121,7 +134,8 @@ pub(super) async fn serve<P: Protocol>(
     }
     let _open = context.shard.request_budget.track_connection();
     let positions = FetchPositions::new(context.shard.ledger.pool(Budget::FetchOffsets).memory());
-    let registered = connections.register(socket.clone(), peer, listener, positions);
+    let service = context.config.listeners[listener.0].protocol.service();
+    let registered = connections.register(socket.clone(), peer, listener, service, positions);
     connections.mark_unauthenticated(registered.activity.peer());
     // The handshake is boxed, like authentication, to keep the future of every connection small.
     let handshake = Box::pin(handshake::open_transport(context, registered.activity.peer(), socket));

@@ -2,6 +2,7 @@
 //! evicts connections when file descriptors or connection slots run out.
 
 pub mod dismissal;
+mod load;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +12,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker_config::listener::ListenerId;
+use broker_config::listener::{ListenerId, Service};
 use broker_metadata::session::Session;
 use broker_metrics::CloseReason;
 use broker_shard::budgets::network::network;
@@ -20,6 +21,7 @@ use reactor::sync::Notify;
 use reactor::{Instant, Shutdown, TcpStream, YieldBudget};
 
 use super::address_shares::AddressCounts;
+use crate::client_load::{ConnectionRates, LoadMeter};
 use crate::limits;
 use crate::peer::{ClientLiveness, ForwardingState, Peer, UsedTopics};
 use crate::read::positions::FetchPositions;
@@ -45,6 +47,8 @@ pub struct ConnectionInfo {
     pub idle_for: Duration,
     /// The total bytes received and sent.
     pub transferred_bytes: u64,
+    /// The current traffic and throttling.
+    pub rates: ConnectionRates,
 }
 
 /// The state of a connection's next frame.
@@ -62,6 +66,8 @@ enum NextFrame {
 pub struct Activity {
     stream: Rc<TcpStream>,
     peer: Rc<Peer>,
+    protocol: Service,
+    load: LoadMeter,
     last_active: Cell<Instant>,
     /// The total bytes received and sent as of the last sweep. A connection is not idle while this changes.
     moved_bytes: Cell<u64>,
@@ -221,6 +227,7 @@ pub struct Connections {
     ends_held_until: Cell<Instant>,
     /// Until when the Produce responses to these producers wait.
     batches_held_until: Cell<Instant>,
+    load: load::ShardLoad,
 }
 
 /// A connection's entry in [`Connections`]. Dropping it unregisters the connection.
@@ -234,6 +241,7 @@ pub(super) struct Registration {
 impl Drop for Registration {
     fn drop(&mut self) {
         self.connections.open.borrow_mut().remove(&self.id);
+        self.connections.keep_load(&self.activity);
         self.connections.record_closed(&self.activity.peer);
         let network = network(self.activity.peer.address().ip());
         let mut count_by_network = self.connections.count_by_network.borrow_mut();
@@ -253,6 +261,7 @@ impl Connections {
         stream: Rc<TcpStream>,
         address: SocketAddr,
         listener: ListenerId,
+        protocol: Service,
         fetch_positions: FetchPositions,
     ) -> Registration {
         let id = self.next_id.get();
@@ -276,6 +285,8 @@ impl Connections {
                 session: RefCell::new(Session::new(listener, address)),
                 subscriptions: KeptSubscriptions::default(),
             }),
+            protocol,
+            load: LoadMeter::default(),
             last_active: Cell::new(reactor::now()),
             moved_bytes: Cell::new(0),
             sending: Cell::new(false),
@@ -514,6 +525,7 @@ impl Connections {
             is_authenticated: !self.unauthenticated.borrow().contains(&id),
             idle_for: activity.last_active.get().elapsed(),
             transferred_bytes: activity.stream.transferred_bytes(),
+            rates: self.rates_of(&activity),
         })
     }
 

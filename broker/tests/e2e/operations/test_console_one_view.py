@@ -30,7 +30,7 @@ class UnusedBroker(ConsoleTestCase):
 
     def test_menu_lists_a_feature_once_it_is_in_use(self):
         menu = self.page.get_by_role("navigation", name="Pages")
-        basics = "Overview,Topics,Queues,Flow,Find a message,Discards,Connections,Groups,Users,Nodes,Settings"
+        basics = "Overview,Topics,Queues,Flow,Find a message,Discards,Connections,Top clients,Groups,Users,Nodes,Settings"
         expect(menu.get_by_role("link")).to_have_text(basics.split(","))
         expect(self.rows("Traffic by protocol").locator(".badge")).to_have_text(["Kafka"])
         self.check_accessibility("empty-overview")

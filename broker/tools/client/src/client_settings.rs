@@ -16,6 +16,8 @@ use crate::client_properties::ClientProperties;
 use crate::contexts;
 use crate::error::CliError;
 
+/// The client ID of a command that does not run for the web console.
+pub const CLI_CLIENT_ID: &str = "corelane-cli";
 const DEFAULT_SERVER: &str = "127.0.0.1:9092";
 
 static CLIENT_SETTINGS: OnceLock<ClientSettings> = OnceLock::new();
@@ -24,6 +26,8 @@ static CLIENT_SETTINGS: OnceLock<ClientSettings> = OnceLock::new();
 pub struct ClientSettings {
     /// The bootstrap servers, as a comma-separated list of `host:port`.
     pub server: String,
+    /// The client ID of the connections.
+    pub client_id: &'static str,
     /// The TLS configuration, or `None` for plaintext.
     pub tls: Option<Arc<ClientConfig>>,
     /// The SASL credentials, if any.
@@ -72,7 +76,13 @@ pub fn load(server: &str, args: &SecurityArgs) -> Result<ClientSettings, CliErro
             ));
         }
     };
-    Ok(ClientSettings { server: server.to_owned(), tls, login, address_overrides: Vec::new() })
+    Ok(ClientSettings {
+        server: server.to_owned(),
+        client_id: CLI_CLIENT_ID,
+        tls,
+        login,
+        address_overrides: Vec::new(),
+    })
 }
 
 /// Sets the connection settings of this process. Only the first call has an effect.
@@ -83,6 +93,11 @@ pub fn install(settings: ClientSettings) {
 /// Returns the bootstrap servers of this process.
 pub fn server() -> &'static str {
     CLIENT_SETTINGS.get().map_or(DEFAULT_SERVER, |settings| &settings.server)
+}
+
+/// Returns the client ID of this process.
+pub(crate) fn client_id() -> &'static str {
+    CLIENT_SETTINGS.get().map_or(CLI_CLIENT_ID, |settings| settings.client_id)
 }
 
 /// Returns the address to connect to for an advertised address.

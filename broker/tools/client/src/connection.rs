@@ -93,7 +93,7 @@ impl Connection {
         let (stream, address) = (Stream::new(stream, address).map_err(unreachable)?, address.to_owned());
         let mut connection = Self {
             address,
-            client: Client::new(stream, "corelane-cli"),
+            client: Client::new(stream, client_settings::client_id()),
             reauthenticate_at: None,
             is_admitted: false,
             slow_notice: None,

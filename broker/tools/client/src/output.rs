@@ -144,11 +144,42 @@ pub fn should_apply(flags: ConfirmArgs, question: &str) -> Result<bool, CliError
 /// Asks an interactive user to confirm a deletion. Scripts are not prompted, because naming the resource is
 /// taken as confirmation.
 pub fn confirm(yes: bool, question: &str) -> Result<(), CliError> {
-    should_apply(
-        ConfirmArgs { dry_run: false, yes: yes || !stdin().is_terminal() || !stdout().is_terminal() },
-        question,
-    )
-    .map(drop)
+    should_apply(ConfirmArgs { dry_run: false, yes: yes || !is_interactive() }, question).map(drop)
+}
+
+/// Like [`should_apply`], for a change whose extent the broker can count. `effect` counts it, and returns a phrase
+/// such as "delete topic t with 3 records", which a dry run prints.
+///
+/// If the count changes while the user decides, the user is asked once more.
+pub fn should_apply_effect(
+    flags: ConfirmArgs,
+    mut effect: impl FnMut() -> Result<String, CliError>,
+) -> Result<bool, CliError> {
+    if flags.yes {
+        return Ok(true);
+    }
+    let shown = sanitize(&effect()?);
+    if !should_apply(flags, &format!("This will {shown}. Continue?"))? {
+        return print_message(&format!("would {shown}")).map(|()| false);
+    }
+    let current = sanitize(&capture_notes(effect).1?);
+    if current == shown {
+        return Ok(true);
+    }
+    should_apply(flags, &format!("The count has changed, and may again. This will now {current}. Continue?"))
+}
+
+/// Like [`should_apply_effect`], but does not prompt scripts, as with [`confirm`].
+pub fn confirm_effect(
+    flags: ConfirmArgs,
+    effect: impl FnMut() -> Result<String, CliError>,
+) -> Result<bool, CliError> {
+    let yes = flags.yes || !(flags.dry_run || is_interactive());
+    should_apply_effect(ConfirmArgs { yes, ..flags }, effect)
+}
+
+fn is_interactive() -> bool {
+    stdin().is_terminal() && stdout().is_terminal()
 }
 
 /// Renders an array of objects as a table that fits the terminal width. Piped output is never truncated.
@@ -189,6 +220,11 @@ pub fn note(message: &str) {
 /// Formats a count with its noun, such as "1 partition" or "2 partitions".
 pub fn pluralize(count: usize, noun: &str) -> String {
     if count == 1 { format!("1 {noun}") } else { format!("{count} {noun}s") }
+}
+
+/// Like [`pluralize`], for a count that may be unknown.
+pub fn pluralize_if_known(count: Option<u64>, noun: &str) -> String {
+    count.map_or_else(|| format!("an unknown number of {noun}s"), |count| pluralize(count as usize, noun))
 }
 
 /// Formats a byte count in the binary unit that leaves one to four integer digits.
@@ -255,6 +291,7 @@ pub fn heading(key: &str) -> String {
         "new_position" => "new_offset",
         "in_sync" => "isr",
         "lag_seconds" => "lag_time",
+        "throttled_percent" => "throttled",
         _ => ["_bytes", "_byte_rate", "_ms"].iter().find_map(|unit| key.strip_suffix(unit)).unwrap_or(key),
     };
     name.replace("_per_second", "/s").replace('_', "-").to_uppercase()
@@ -266,6 +303,7 @@ fn cell(key: &str, value: &Value) -> String {
         (_, Some(bytes)) if key.ends_with("_byte_rate") => format_size(bytes) + "/s",
         (_, Some(ms)) if key.ends_with("_ms") => format_duration(ms / 1000),
         (_, Some(seconds)) if key == "lag_seconds" => format_duration(seconds),
+        (_, Some(percent)) if key == "throttled_percent" => format!("{percent}%"),
         (Value::Null, _) => String::new(),
         (Value::Bool(flag), _) => if *flag { "yes" } else { "no" }.to_owned(),
         (Value::String(text), _) => sanitize(text),

@@ -168,13 +168,13 @@ async fn read_requests(task: ReaderTask<'_>) {
             return;
         }
         activity.frame_read(head.kind.is_api_versions());
-        context.shard.metrics.received_bytes.add(frame.bytes.len() as u64 + 4);
+        task.connection.count_received(frame.bytes.len() + 4);
         context.shard.metrics.produce_pipelined.add(queue.produce_count.get() as u64);
         let is_heavy_produce = head.kind.is_pipelined() && frame.permit.weight == Weight::Heavy;
         reads_ahead = is_heavy_produce && limits::READ_AHEAD_FRAME_BYTES.contains(&head.len);
         match handlers::start_request(context, task.protocol, peer.clone(), frame.bytes, frame.permit).await {
             Ok(StartedRequest { reply, throttle }) => {
-                queue.mute(throttle);
+                queue.mute(task.connection, throttle);
                 queue.scheduling_group.set(reactor::scheduling_group());
                 queue.cpu_meter.replace(CpuMeter::current());
                 match reply {
@@ -328,7 +328,7 @@ async fn write_responses(protocol: Rc<KafkaProtocol>, connection: Connection, qu
                 Ok(None) => {}
                 Ok(Some(response)) => {
                     bytes += response.bytes();
-                    queue.mute(response.throttle);
+                    queue.mute(&connection, response.throttle);
                     responses.push(response.frame);
                 }
                 Err(error) => {
@@ -420,8 +420,9 @@ impl ResponseQueue {
     }
 
     /// Mutes the connection for `throttle`, unless it is already muted for longer.
-    fn mute(&self, throttle: Duration) {
+    fn mute(&self, connection: &Connection, throttle: Duration) {
         if throttle > Duration::ZERO {
+            connection.context.connections.count_throttle(connection.peer().connection, throttle);
             let until = reactor::now() + throttle;
             self.muted_until.set(Some(self.muted_until.get().map_or(until, |known| known.max(until))));
         }

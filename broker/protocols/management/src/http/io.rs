@@ -53,6 +53,7 @@ impl Read for Io<'_> {
             let received = ready!(receiving.as_mut().poll(context));
             self.receiving = None;
             self.received = received?;
+            self.http.connection.count_received(self.received.len());
         }
         let count = self.received.len().min(out.remaining());
         out.put_slice(&self.received[..count]);

@@ -16,6 +16,7 @@ use base64::engine::general_purpose::STANDARD;
 use broker_config::listener::ListenerId;
 use broker_config::web::WebHeaders;
 use broker_messaging::auth::{self, GUEST, Role, User};
+use broker_operations::connections::CONSOLE_CLIENT_ID;
 use broker_server::net::connection::Connection;
 use broker_server::net::frame_reader::{FrameError, FrameHead};
 use broker_server::net::listener;
@@ -110,6 +111,7 @@ impl HttpConnection<'_> {
         let path = request.uri().path();
         let mut response = match &self.management.console {
             Some(console) if path == "/" || path.starts_with("/console/") => {
+                self.connection.peer().set_client_id(CONSOLE_CLIENT_ID);
                 let forwarded = Box::pin(self.forward(console, request)).await;
                 forwarded.unwrap_or_else(|failure| {
                     self.encode(Response::new(failure.status, failure.reason), TEXT)

@@ -3,6 +3,8 @@
 //! The ID of a connection is `NODE-SHARD-NUMBER-PORT`. A shard numbers its connections from 0 after each start, so the
 //! client's port keeps an ID from before a restart from selecting another connection.
 
+mod top;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -65,6 +67,8 @@ struct ClosedOnShard {
 pub(super) fn register(messaging: &Rc<Messaging>) {
     serve(messaging, Some(Access::Describe), list);
     serve(messaging, Some(Access::Alter), close);
+    serve(messaging, Some(Access::Describe), top::of_cluster);
+    serve_peers(messaging, top::of_node);
     serve_peers(messaging, list_on_shard);
     serve_peers(messaging, close_on_shard);
 }
@@ -227,6 +231,9 @@ fn describe(context: &Context, connection: &ConnectionInfo) -> Connection {
         age_ms: peer.opened.elapsed().as_millis() as u64,
         idle_ms: connection.idle_for.as_millis() as u64,
         traffic_bytes: connection.transferred_bytes,
+        in_byte_rate: Some(connection.rates.in_byte_rate),
+        out_byte_rate: Some(connection.rates.out_byte_rate),
+        throttled_percent: Some(connection.rates.throttled_percent),
         session: None,
     }
 }
@@ -247,8 +254,6 @@ fn session(report: ConnectionReport, with_channels: bool) -> Session {
         product: property("product"),
         blocked: report.is_blocked,
         heartbeat_seconds,
-        in_byte_rate: report.bytes[0].rate as u64,
-        out_byte_rate: report.bytes[1].rate as u64,
         channels: report.channels.len(),
         unacked: (!is_mqtt).then(|| report.channels.iter().map(|channel| channel.unacknowledged).sum()),
         channel_details: with_channels.then(|| report.channels.iter().map(channel).collect()),

@@ -285,7 +285,7 @@ const OBJECTS: &[(&str, &[Member<'static>])] = &[
             ("kind", "string", "The type, such as view."),
             ("owner", "string?", "The user on whose authority the forward acts."),
             ("state", "string", "The state: running, paused or unowned."),
-            ("reason", "string?", "The cause of a pause."),
+            ("reason", "string?", "The cause of a pause, or why the route leads nowhere."),
         ],
     ),
     (
@@ -347,6 +347,22 @@ const OBJECTS: &[(&str, &[Member<'static>])] = &[
             ("age_ms", "integer", "The time since the connection was opened."),
             ("idle_ms", "integer", "The time since the connection was last active."),
             ("traffic_bytes", "integer", "The bytes received and sent."),
+            ("in_byte_rate", "integer?", "The bytes received per second."),
+            ("out_byte_rate", "integer?", "The bytes sent per second."),
+            ("throttled_percent", "integer?", "The share of the time in which quotas paused it."),
+        ],
+    ),
+    (
+        "ClientLoad",
+        &[
+            ("user", "string", "The user; empty for connections that have not authenticated."),
+            ("client_id", "string?", "The client ID; null in the sum of a user."),
+            ("protocol", "string?", "The protocol; null in the sum of a user."),
+            ("host", "string?", "The IP address of the connection with the most traffic."),
+            ("connections", "integer", "The connections that were active, including closed ones."),
+            ("in_byte_rate", "integer", "The bytes received per second."),
+            ("out_byte_rate", "integer", "The bytes sent per second."),
+            ("throttled_percent", "integer", "The share of the time in which quotas paused a connection."),
         ],
     ),
     (

@@ -31,6 +31,8 @@ pub struct QueueListArgs {
     pub count: Option<usize>,
 }
 
+const CONNECTION_PROTOCOLS: [&str; 6] = ["kafka", "amqp", "mqtt", "stomp", "rocketmq", "management"];
+
 /// Options of `corelane connection list`.
 #[derive(Debug, Args)]
 pub struct ConnectionListArgs {
@@ -38,12 +40,31 @@ pub struct ConnectionListArgs {
     /// its channels
     pub text: Option<String>,
     /// List only the connections of this protocol
-    #[arg(long, value_parser = ["kafka", "amqp", "mqtt", "stomp", "rocketmq", "management"])]
+    #[arg(long, value_parser = CONNECTION_PROTOCOLS)]
     pub protocol: Option<String>,
     /// List only the connections to this virtual host
     #[arg(long, value_name = "NAME")]
     pub vhost: Option<String>,
     /// List at most N connections
+    #[arg(long, short = 'n', value_name = "N")]
+    pub count: Option<usize>,
+}
+
+/// Options of `corelane connection top`.
+#[derive(Debug, Args)]
+pub struct ConnectionTopArgs {
+    /// Count only the clients whose user or client ID contains this text
+    pub text: Option<String>,
+    /// Count only the clients of this protocol
+    #[arg(long, value_parser = CONNECTION_PROTOCOLS)]
+    pub protocol: Option<String>,
+    /// Show one row for each client ID of a user, or for each user
+    #[arg(long, value_parser = ["client", "user"], default_value = "client")]
+    pub by: String,
+    /// Sort by the traffic in both directions, to the broker or from it, or by the throttled time
+    #[arg(long, value_parser = ["total", "in", "out", "throttled"], default_value = "total")]
+    pub sort: String,
+    /// Show at most N rows
     #[arg(long, short = 'n', value_name = "N")]
     pub count: Option<usize>,
 }

@@ -1,17 +1,19 @@
-//! `corelane connection`: lists and closes the client connections of all protocols.
+//! `corelane connection`: lists and closes the client connections of all protocols, and ranks their clients.
+
+use std::cmp::Reverse;
 
 use broker_client::connection::Connection;
 use broker_client::error::CliError;
 use broker_client::output::{self, note, pluralize};
 use broker_client::{client_settings, operation};
-use broker_operations::connections::{Close, Closed, List, Selector};
-use broker_operations::to_json;
+use broker_operations::connections::{Close, Closed, List, Selector, Top};
+use broker_operations::{Page, to_json};
 use serde_json::json;
 
 use crate::args::ConnectionCommand;
-use crate::args::inventory::{ConnectionCloseArgs, ConnectionListArgs};
+use crate::args::inventory::{ConnectionCloseArgs, ConnectionListArgs, ConnectionTopArgs};
 
-const COLUMNS: [&str; 10] = [
+const COLUMNS: [&str; 12] = [
     "id",
     "protocol",
     "client_id",
@@ -22,13 +24,17 @@ const COLUMNS: [&str; 10] = [
     "age_ms",
     "idle_ms",
     "traffic_bytes",
+    "in_byte_rate",
+    "out_byte_rate",
 ];
+const LOAD_COLUMNS: [&str; 5] = ["in_byte_rate", "out_byte_rate", "throttled_percent", "connections", "host"];
 const CHANNEL_COLUMNS: [&str; 7] =
     ["channel", "consumers", "prefetch", "unacked", "unconfirmed", "confirm", "transactional"];
 
 pub(crate) fn run(command: &ConnectionCommand) -> Result<(), CliError> {
     match command {
         ConnectionCommand::List(args) => list(args),
+        ConnectionCommand::Top(args) => top(args),
         ConnectionCommand::Close(args) => close(args),
     }
 }
@@ -58,6 +64,23 @@ fn list(args: &ConnectionListArgs) -> Result<(), CliError> {
         }
         _ => Ok(()),
     }
+}
+
+fn top(args: &ConnectionTopArgs) -> Result<(), CliError> {
+    let request =
+        Top { text: args.text.clone(), protocol: args.protocol.clone(), by_user: args.by == "user" };
+    let Page { mut items, missing_nodes, .. } = operation::call(&request, "show the load of clients")?;
+    operation::note_missing_nodes(missing_nodes, "the rates are incomplete");
+    // The broker has sorted by the total, which also breaks ties.
+    match args.sort.as_str() {
+        "in" => items.sort_by_key(|it| Reverse(it.in_byte_rate)),
+        "out" => items.sort_by_key(|it| Reverse(it.out_byte_rate)),
+        "throttled" => items.sort_by_key(|it| Reverse(it.throttled_percent)),
+        _ => {}
+    }
+    let names: &[&str] = if request.by_user { &["user"] } else { &["user", "client_id", "protocol"] };
+    let rows = items.iter().take(args.count.unwrap_or(usize::MAX)).map(to_json);
+    output::list(rows.collect(), &[names, &LOAD_COLUMNS].concat())
 }
 
 fn close(args: &ConnectionCloseArgs) -> Result<(), CliError> {

@@ -23,13 +23,14 @@ use super::health;
 use crate::args::Args;
 use crate::args::host::DebugArgs;
 
-const COMMANDS: [&str; 7] = [
+const COMMANDS: [&str; 8] = [
     "status",
     "cluster status",
     "topic list --internal",
     "group list",
     "transactions list",
     "connection list",
+    "connection top",
     "quota list",
 ];
 const PROC_FILES: [&str; 10] = [

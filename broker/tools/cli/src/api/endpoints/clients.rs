@@ -37,6 +37,24 @@ pub(super) const CONNECTIONS: &[Endpoint] = &[
         ],
     },
     Endpoint {
+        id: "listClientLoad",
+        route: "GET /v1/client-load",
+        command: "connection top",
+        summary: "List the current traffic and throttling of clients or users",
+        response: "[ClientLoad]",
+        parameters: &[
+            argument("contains", Text, "A part of the user or client ID.").optional(),
+            option("protocol", OneOf(PROTOCOLS), "Counts only the clients of this protocol."),
+            option("by", OneOf(&["client", "user"]), "Whether an item is a client ID of a user, or a user."),
+            option(
+                "sort",
+                OneOf(&["total", "in", "out", "throttled"]),
+                "The figure to sort by, largest first.",
+            ),
+            LIMIT,
+        ],
+    },
+    Endpoint {
         id: "closeConnection",
         route: "DELETE /v1/connections/{id}",
         command: "connection close",
