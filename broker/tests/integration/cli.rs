@@ -1,8 +1,10 @@
 //! End-to-end tests of the command line, running the real binary as both broker and client.
 
+mod copies;
 mod delay_metrics;
 mod delays;
 mod filters;
+mod previews;
 mod queue_defaults;
 mod queue_kinds;
 mod queues;

@@ -24,6 +24,7 @@ use broker_metadata::records::access::{Authority, ForwardId};
 use broker_server::forwards::Pause;
 use wire::kafka::Uuid;
 
+pub use self::dead_ends::dead_end;
 pub use self::monitor::{Forward, ForwardSnapshot, metrics, visit_all};
 pub(crate) use self::monitor::{ForwardMetrics, start};
 use crate::Topology;

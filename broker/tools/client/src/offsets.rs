@@ -64,6 +64,11 @@ pub fn offsets(
     outcome.map(|()| found.into_iter().map(|((_, index), offset)| (index, offset)).collect())
 }
 
+/// Like [`offsets`] for several topics, omitting failed partitions.
+pub fn available_offsets(cluster: &mut Cluster, topics: &[MetadataResponseTopic], timestamp: i64) -> Offsets {
+    list_offsets(cluster, topics, timestamp, READ_UNCOMMITTED).0
+}
+
 /// Fetches the last stable offset of each partition of a topic. Below it, all transactions are complete.
 pub fn last_stable_offsets(
     cluster: &mut Cluster,

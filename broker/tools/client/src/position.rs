@@ -163,6 +163,16 @@ impl Target {
         Ok(Self::Explicit(by_topic))
     }
 
+    /// Adds the time that the target stands for, if any, to the rows and the columns of a preview.
+    pub fn add_time(&self, rows: &mut [serde_json::Value], columns: &mut Vec<&str>) {
+        if let Self::Uniform(Position::Time(timestamp_ms)) = self {
+            columns.push("time");
+            for row in rows {
+                row["time"] = format_time(*timestamp_ms).into();
+            }
+        }
+    }
+
     /// Resolves the target to an offset per partition. An offset past the end is treated as a mistake and
     /// rejected, not clamped.
     pub fn resolve(

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use broker_config::share_config::DEAD_LETTER_TOPIC;
+use broker_metadata::access::ForwardId;
 use broker_metadata::messaging::queue::QueueDefinition;
 use broker_metadata::messaging::vhost::Vhost;
 use broker_metadata::version::DEAD_END_FINDINGS;
@@ -42,6 +43,25 @@ impl DeadEnds {
             }
             reactor::yield_if_needed().await;
         }
+    }
+}
+
+/// Returns why a forward can deliver no message, if its definitions show that.
+pub fn dead_end(topology: &Topology, forward: &ForwardId) -> Option<String> {
+    let vhost = forward.vhost().and_then(|name| topology.image.messaging().vhost(name));
+    match forward {
+        ForwardId::Group(_) => of_topic(topology, &topology.image.forward_ends(forward).1.name),
+        ForwardId::Queue { vhost: vhost_name, name } => {
+            let queue = topology.queue(vhost_name, name)?;
+            of_queue(topology, vhost?, queue)
+        }
+        ForwardId::Exchange { .. } | ForwardId::Policy { .. } => {
+            let (_, target) = topology.image.forward_ends(forward);
+            let name = if target.name == "amq.default" { "" } else { target.name.as_str() };
+            let is_missing = target.kind == "exchange" && vhost?.exchanges.get(name).is_none();
+            is_missing.then(|| format!("exchange '{name}' does not exist"))
+        }
+        _ => None,
     }
 }
 

@@ -87,7 +87,11 @@ async fn list(call: &Call, request: List) -> Reply<Page<Row>> {
         if request.after.as_ref() >= Some(&id) || !(sees_all || is_own(call, &topology.image, &forward)) {
             return;
         }
-        let row = describe(&topology.image, &forward, pauses.get(&id).map(String::as_str));
+        let mut row = describe(&topology.image, &forward, pauses.get(&id).map(String::as_str));
+        row.reason = row.reason.or_else(|| {
+            forwards::dead_end(&topology, &forward.id)
+                .map(|cause| format!("its route leads nowhere, because {cause}"))
+        });
         let matches = (request.owner.is_none() || request.owner == row.owner)
             && request.state.as_ref().is_none_or(|state| *state == row.state)
             && (request.vhost.is_none() || request.vhost == row.vhost);

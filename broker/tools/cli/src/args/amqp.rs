@@ -5,7 +5,7 @@ pub mod entities;
 
 use std::path::PathBuf;
 
-use broker_client::args::ServerArgs;
+use broker_client::args::{ConfirmArgs, ServerArgs};
 use broker_transfer::shovel::args::ShovelArgs;
 use clap::{Args, Subcommand};
 use serde_json::Value;
@@ -111,9 +111,9 @@ pub struct ListArgs {
 pub struct RemoveArgs {
     /// Name
     pub name: String,
-    /// Skip the confirmation prompt
-    #[arg(long, short)]
-    pub yes: bool,
+    /// Confirmation options.
+    #[command(flatten)]
+    pub consent: ConfirmArgs,
 }
 
 /// Subcommands of `corelane amqp policy`.
@@ -140,6 +140,9 @@ pub enum PolicyCommand {
         /// Among the policies that match an object, only the one with the highest priority applies
         #[arg(long, value_name = "N", default_value_t = 0, allow_negative_numbers = true)]
         priority: i32,
+        /// Confirmation options.
+        #[command(flatten)]
+        consent: ConfirmArgs,
     },
     /// Delete a policy
     #[command(visible_alias = "rm")]

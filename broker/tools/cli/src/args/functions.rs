@@ -1,5 +1,6 @@
 //! Arguments of `corelane function`.
 
+use broker_client::args::ConfirmArgs;
 use broker_function::args::RunArgs;
 use clap::Subcommand;
 
@@ -32,8 +33,8 @@ pub enum FunctionCommand {
     Delete {
         /// The name of the function
         name: String,
-        /// Do not ask for confirmation
-        #[arg(long, short)]
-        yes: bool,
+        /// Confirmation options.
+        #[command(flatten)]
+        consent: ConfirmArgs,
     },
 }

@@ -30,9 +30,9 @@ pub enum GroupCommand {
         /// Group IDs
         #[arg(required = true)]
         groups: Vec<String>,
-        /// Skip the confirmation prompt
-        #[arg(long, short)]
-        yes: bool,
+        /// Confirmation options.
+        #[command(flatten)]
+        consent: ConfirmArgs,
     },
 }
 

@@ -1,6 +1,6 @@
 //! Arguments of `corelane mqtt`.
 
-use broker_client::args::ServerArgs;
+use broker_client::args::{ConfirmArgs, ServerArgs};
 use clap::{Args, Subcommand};
 
 /// Options of `corelane mqtt`.
@@ -55,9 +55,9 @@ pub enum SessionCommand {
         /// The session to delete.
         #[command(flatten)]
         session: SessionArgs,
-        /// Do not ask for confirmation
-        #[arg(long, short)]
-        yes: bool,
+        /// Confirmation options.
+        #[command(flatten)]
+        consent: ConfirmArgs,
     },
 }
 
@@ -149,11 +149,12 @@ pub enum RetainedCommand {
     },
     /// Delete the retained messages that match a filter, without notifying subscribers
     Clear {
-        /// Topic or topic filter, such as 'sensors/#'
-        filter: String,
-        /// Do not ask for confirmation
-        #[arg(long, short)]
-        yes: bool,
+        /// Topics or topic filters, such as 'sensors/#'
+        #[arg(required = true, value_name = "FILTER")]
+        filters: Vec<String>,
+        /// Confirmation options.
+        #[command(flatten)]
+        consent: ConfirmArgs,
     },
 }
 

@@ -58,6 +58,10 @@ Examples:
     },
     /// Show the dead letters of a queue, or of a dead-letter topic
     DeadLetters(DeadLettersArgs),
+    /// Make the broker reject requests to delete or purge a queue, or to delete or trim its topics
+    Protect(QueueName),
+    /// Lift the protection of a queue
+    Unprotect(QueueName),
     /// Delete the ready messages of an AMQP queue, or skip the backlog of a group that has no members
     Purge {
         /// The queue.
@@ -79,9 +83,9 @@ Examples:
         /// Fail if the queue has consumers, as it always does for a group
         #[arg(long)]
         if_unused: bool,
-        /// Skip the confirmation prompt
-        #[arg(long, short)]
-        yes: bool,
+        /// Confirmation options.
+        #[command(flatten)]
+        consent: ConfirmArgs,
     },
 }
 
@@ -198,6 +202,9 @@ pub struct ShareGroupOptions {
     /// Topic whose records the group processes (repeatable); required for a new group
     #[arg(long = "topic", short, value_name = "NAME", value_delimiter = ',')]
     pub topics: Vec<String>,
+    /// Fail if the group exists, instead of changing it
+    #[arg(long, requires = "topics")]
+    pub new: bool,
     /// Where to start: beginning, end, an offset, -N for the last N records of each partition, or a time (see
     /// consume --help) [default: beginning]
     #[arg(long, short = 'o', value_name = "POSITION", allow_hyphen_values = true, requires = "topics")]

@@ -11,8 +11,10 @@ mod kinds;
 mod messages;
 pub(crate) mod queues;
 pub(crate) mod redrive;
+mod routes;
 mod show;
 
+use broker_client::args::ConfirmArgs;
 use broker_client::connection::Connection;
 use broker_client::error::CliError;
 use broker_client::{client_settings, output};
@@ -71,11 +73,22 @@ fn policy(api: &mut Api<'_>, command: &PolicyCommand) -> Result {
         PolicyCommand::List(list) => {
             show::list_at(api, &POLICY, api.collection(&POLICY).with_flag("ignored", true), list)
         }
-        PolicyCommand::Set { name, pattern, definition, apply_to, priority } => {
+        PolicyCommand::Set { name, pattern, definition, apply_to, priority, consent } => {
             let policy = json!({
                 "pattern": pattern, "definition": table(definition), "apply-to": apply_to, "priority": priority,
             });
             let target = api.object(&POLICY, name)?;
+            if !consent.yes {
+                let loss = queues::loss_by_policy(api, &policy);
+                if consent.dry_run {
+                    let loss = loss.as_deref().unwrap_or("no messages now");
+                    return output::print_message(&format!("would set {target}, which removes {loss}"));
+                }
+                if let Some(loss) = loss {
+                    output::note(&format!("warning: this removes {loss}"));
+                    output::confirm(false, &format!("Set {target}?"))?;
+                }
+            }
             let verb = if api.put("set", &target, &policy)? { "created" } else { "replaced" };
             // The policy is set, even if its author may not read it.
             let stored = api.get(&target.clone().with_flag("ignored", true)).unwrap_or_default();
@@ -85,15 +98,32 @@ fn policy(api: &mut Api<'_>, command: &PolicyCommand) -> Result {
                     output::sanitize(queues)
                 ));
             }
+            routes::warn_of_dead_end(api, POLICY.noun, name);
             output::print_message(&format!("{verb} {target}"))
         }
-        PolicyCommand::Delete(policy) => remove(api, &api.object(&POLICY, &policy.name)?, policy.yes, ""),
+        PolicyCommand::Delete(policy) => {
+            remove(api, &api.object(&POLICY, &policy.name)?, policy.consent, |_| String::new())
+        }
     }
 }
 
-/// Deletes an object after confirmation. `loss` continues the question, and names what else is deleted.
-fn remove(api: &mut Api<'_>, target: &Target, yes: bool, loss: &str) -> Result {
-    output::confirm(yes, &format!("Delete {target}{loss}?"))?;
+/// Deletes an object after confirmation. `loss` continues the question, and counts what else is deleted.
+fn remove(
+    api: &mut Api<'_>,
+    target: &Target,
+    consent: ConfirmArgs,
+    loss: impl Fn(&mut Api<'_>) -> String,
+) -> Result {
+    let effect = || {
+        // A user may be allowed to delete an object, but not to read it.
+        if let Err(error @ CliError::NotFound(_)) = api.get(target) {
+            return Err(error);
+        }
+        Ok(format!("delete {target}{}", loss(api)))
+    };
+    if !output::confirm_effect(consent, effect)? {
+        return Ok(());
+    }
     api.delete("delete", target)?;
     output::print_message(&format!("deleted {target}"))
 }

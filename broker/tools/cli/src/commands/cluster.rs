@@ -82,7 +82,7 @@ pub(crate) fn run(command: &ClusterCommand) -> Result<(), CliError> {
         }
         ClusterCommand::ElectUnclean { yes } => decommission::elect_unclean(server, *yes)?,
         ClusterCommand::Losses => return replication::list_losses(),
-        ClusterCommand::ClearLosses { yes } => replication::clear_losses(*yes)?,
+        ClusterCommand::ClearLosses { consent } => replication::clear_losses(*consent)?,
         ClusterCommand::Upgrade => upgrade(server)?,
         ClusterCommand::Vote { node, stop } => change_voter(server, *node, *stop)?,
         ClusterCommand::Recover { data, lost, others, yes } => {

@@ -41,6 +41,9 @@ fn row(forward: &Forward) -> Value {
         let cell = |Reference { kind, name, .. }: &Reference| {
             format!("{kind} {}", if name.is_empty() { "\"\"" } else { name.as_str() })
         };
+        if forward.reason.is_some() && forward.state != "paused" {
+            row["state"] = "dead-end".into();
+        }
         (row["source"], row["target"]) = (cell(&forward.source).into(), cell(&forward.target).into());
     }
     row

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 
+use broker_client::args::ConfirmArgs;
 use broker_client::cluster::Cluster;
 use broker_client::error::CliError;
 use broker_client::{consumer_group, output, suggestion};
@@ -37,7 +38,7 @@ pub(crate) fn run(command: &FunctionCommand) -> Result<(), CliError> {
         FunctionCommand::Run(args) => broker_function::run(args),
         FunctionCommand::List => list(),
         FunctionCommand::Describe { name } => describe(name),
-        FunctionCommand::Delete { name, yes } => delete(name, *yes),
+        FunctionCommand::Delete { name, consent } => delete(name, *consent),
     }
 }
 
@@ -63,10 +64,16 @@ fn describe(name: &str) -> Result<(), CliError> {
     })
 }
 
-fn delete(name: &str, yes: bool) -> Result<(), CliError> {
+fn delete(name: &str, consent: ConfirmArgs) -> Result<(), CliError> {
     let mut cluster = Cluster::connect_default()?;
     find(&mut cluster, name)?;
-    output::confirm(yes, &format!("Delete function {name}? Its next run would process all records again."))?;
+    let effect = || {
+        let deletion = group::deletion_effect(&mut cluster, &[group_for(name)]);
+        Ok(format!("{deletion}, so that the next run of function {name} processes all records again"))
+    };
+    if !output::confirm_effect(consent, effect)? {
+        return Ok(());
+    }
     group::delete(&mut cluster, &group_for(name))
 }
 

@@ -49,7 +49,7 @@ pub(crate) fn run(command: &GroupCommand) -> Result<(), CliError> {
         GroupCommand::List => list(&mut cluster),
         GroupCommand::Describe { group, history } => describe(&mut cluster, group, *history),
         GroupCommand::Reset(args) => move_offsets(&mut cluster, args, None),
-        GroupCommand::Delete { groups, yes } => {
+        GroupCommand::Delete { groups, consent } => {
             for group in groups {
                 // A group that 0.1.0 has deleted has left its settings behind.
                 let settings = queue_settings::fetch(&mut cluster, group).unwrap_or_default();
@@ -57,7 +57,9 @@ pub(crate) fn run(command: &GroupCommand) -> Result<(), CliError> {
                     require(&mut cluster, group, SEE_LIST)?;
                 }
             }
-            output::confirm(*yes, &format!("Delete {} and all committed offsets?", groups.join(", ")))?;
+            if !output::confirm_effect(*consent, || Ok(deletion_effect(&mut cluster, groups)))? {
+                return Ok(());
+            }
             groups.iter().try_for_each(|group| delete(&mut cluster, group))
         }
     }
@@ -186,6 +188,7 @@ pub(super) fn describe(cluster: &mut Cluster, id: &str, with_history: bool) -> R
     if with_history {
         description["history"] = attention::history("group", None, id)?;
     }
+    group_lag::note_uncommitted(&description);
     output::print(&description, |description| {
         output::sections([
             summary,
@@ -253,7 +256,10 @@ pub(super) fn move_offsets(
         let change = position.map(|position| offset - position);
         json!({ "topic": &*partition.0, "partition": partition.1, "position": position, "new_position": offset, "change": change })
     });
-    output::list(rows.collect(), &["topic", "partition", "position", "new_position", "change"])?;
+    let (mut rows, mut columns) =
+        (rows.collect::<Vec<_>>(), vec!["topic", "partition", "position", "new_position", "change"]);
+    to.add_time(&mut rows, &mut columns);
+    output::list(rows, &columns)?;
     if members > 0 {
         return Err(still_active(cluster, id, members));
     }
@@ -298,10 +304,30 @@ fn commit(cluster: &mut Cluster, id: &str, offsets: &[((Str, i32), i64)]) -> Res
             let context = || {
                 format!("not all offsets were reset: partition {} of {}", result.partition_index, topic.name)
             };
-            CliError::check(context, result.error_code, None)?;
+            CliError::check(context, result.error_code, protection_hint(result.error_code))?;
         }
     }
     Ok(())
+}
+
+/// Explains the error for a protected group, in the responses that have no message.
+fn protection_hint(code: i16) -> Option<&'static str> {
+    let error = broker_metadata::view::AccessError::PROTECTED_GROUP;
+    (code == error.code.code()).then_some(error.message)
+}
+
+/// Describes what the deletion of groups of any type loses.
+pub(super) fn deletion_effect(cluster: &mut Cluster, ids: &[String]) -> String {
+    let describe = |id: &String| {
+        if let Ok(Some(group)) = ShareGroup::find(cluster, id) {
+            let backlog = output::pluralize_if_known(group.summary()["lag"].as_u64(), "unfinished record");
+            return format!("share group {id} with its settings and its backlog of {backlog}");
+        }
+        let offsets =
+            committed_offsets(cluster, id).map(|found| found.map_or(0, |(_, offsets)| offsets.len() as u64));
+        format!("group {id} with {}", output::pluralize_if_known(offsets.ok(), "committed offset"))
+    };
+    format!("delete {}", ids.iter().map(describe).collect::<Vec<_>>().join(", and "))
 }
 
 pub(crate) fn delete(cluster: &mut Cluster, id: &str) -> Result<(), CliError> {
@@ -313,7 +339,7 @@ pub(crate) fn delete(cluster: &mut Cluster, id: &str) -> Result<(), CliError> {
             "the group has active members (stop its consumers first) or offsets in an open \
              transaction (see `corelane transactions list --open`)",
         );
-        CliError::check(|| format!("cannot delete group {id}"), code, hint)
+        CliError::check(|| format!("cannot delete group {id}"), code, hint.or(protection_hint(code)))
     })?;
     output::print_message(&match id.strip_suffix(broker_config::group::FUNCTION_GROUP_SUFFIX) {
         Some(name) => format!("deleted function {name}"),

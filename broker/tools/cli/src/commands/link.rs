@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use broker_client::error::CliError;
 use broker_client::output::{self, note, pluralize};
 use broker_operations::link::{
-    Changed, Create, Delete, FailOver, Link, List, Mirrors, Pause, Promote, Promotion, Resume, Status,
+    Changed, Create, Delete, FailOver, Link, List, Mirrors, Pause, Promote, Promotion, Resume, State, Status,
 };
 use broker_operations::{Operation, to_json};
 
@@ -32,8 +32,24 @@ pub(crate) fn run(command: &LinkCommand) -> Result<(), CliError> {
             print_count("resumed", &call("resume", mirrors, resume)?)
         }
         LinkCommand::Promote { mirrors, wait } => promote(mirrors, Duration::from_secs(*wait)),
-        LinkCommand::Failover { mirrors, yes } => {
-            output::confirm(*yes, "Stop copying for good, and give up the records that are not copied yet?")?;
+        LinkCommand::Failover { mirrors, consent } => {
+            let effect = || {
+                let link = call("describe", mirrors, Status)?;
+                let active = link
+                    .topics
+                    .iter()
+                    .filter(|it| matches!(it.state, State::Active | State::Paused | State::Stopped));
+                let lags: Vec<_> = active.filter_map(|topic| Some(topic.mirror.as_ref()?.lag)).collect();
+                let lag = lags.iter().copied().sum::<Option<i64>>().map(i64::unsigned_abs);
+                Ok(format!(
+                    "stop copying {} for good, and give up {} that the source had at the last contact, and all later ones",
+                    pluralize(lags.len(), "topic"),
+                    output::pluralize_if_known(lag, "uncopied record")
+                ))
+            };
+            if !output::confirm_effect(*consent, effect)? {
+                return Ok(());
+            }
             print(&call("fail over", mirrors, FailOver)?)
         }
         LinkCommand::Delete(mirrors) => {

@@ -4,10 +4,12 @@
 
 mod rule;
 
+use std::collections::BTreeSet;
+
 use broker_client::client_settings;
 use broker_client::connection::Connection;
 use broker_client::error::CliError;
-use broker_client::output::{self, PagedList, note};
+use broker_client::output::{self, PagedList, note, pluralize};
 use broker_operations::mqtt::{
     ClearRetained, DeleteSession, DescribeSession, ListRetained, ListSessions, RetainedSelector,
     SessionSelector,
@@ -74,10 +76,17 @@ fn session(connection: &mut Connection, vhost: Option<&str>, command: &SessionCo
                 ])
             })
         }
-        SessionCommand::Delete { session, yes } => {
+        SessionCommand::Delete { session, consent } => {
             let client_id = &session.client_id;
-            output::confirm(*yes, &format!("Delete session '{client_id}' with its queued messages?"))?;
             let purpose = format!("delete session '{client_id}'");
+            let effect = || {
+                let found = operation::call_on(connection, &DescribeSession(select(session)), &purpose)?;
+                let queued = pluralize(found.queued as usize, "queued message");
+                Ok(format!("{purpose} with {} and {queued}", pluralize(found.subscriptions, "subscription")))
+            };
+            if !output::confirm_effect(*consent, effect)? {
+                return Ok(());
+            }
             operation::call_on(connection, &DeleteSession(select(session)), &purpose)?;
             output::print_message(&format!("deleted session '{client_id}'"))
         }
@@ -102,22 +111,51 @@ fn retained(connection: &mut Connection, vhost: &str, command: &RetainedCommand)
                 request.0.after = page.next;
             }
         }
-        RetainedCommand::Clear { filter, yes } => {
-            output::confirm(
-                *yes,
-                &format!("Delete the retained messages that match '{filter}' in vhost '{vhost}'?"),
-            )?;
-            let (mut request, mut cleared) = (ClearRetained(first_page(filter)), 0);
-            loop {
-                let page = operation::call_on(connection, &request, "clear retained messages")?;
-                cleared += page.cleared;
-                if page.next.is_none() {
-                    break;
+        RetainedCommand::Clear { filters, consent } => {
+            let effect = || {
+                // Filters can overlap.
+                let mut topics = BTreeSet::new();
+                for filter in filters {
+                    for_each_page(first_page(filter), |selector| {
+                        let page = operation::call_on(
+                            connection,
+                            &ListRetained(selector),
+                            "count retained messages",
+                        )?;
+                        topics.extend(page.rows.into_iter().map(|row| row.topic));
+                        Ok(page.next)
+                    })?;
                 }
-                request.0.after = page.next;
+                Ok(format!("clear {} in vhost '{vhost}'", pluralize(topics.len(), "retained message")))
+            };
+            if !output::confirm_effect(*consent, effect)? {
+                return Ok(());
+            }
+            let mut cleared = 0;
+            for filter in filters {
+                for_each_page(first_page(filter), |selector| {
+                    let page =
+                        operation::call_on(connection, &ClearRetained(selector), "clear retained messages")?;
+                    cleared += page.cleared;
+                    Ok(page.next)
+                })?;
             }
             let noun = if cleared == 1 { "message" } else { "messages" };
             output::print_message(&format!("cleared {cleared} retained {noun}"))
+        }
+    }
+}
+
+/// Calls `visit` with the selector of each page. It returns the topic after which the next page starts.
+fn for_each_page(
+    first: RetainedSelector,
+    mut visit: impl FnMut(RetainedSelector) -> Result<Option<String>>,
+) -> Result {
+    let RetainedSelector { vhost, filter, mut after } = first;
+    loop {
+        after = visit(RetainedSelector { vhost: vhost.clone(), filter: filter.clone(), after })?;
+        if after.is_none() {
+            return Ok(());
         }
     }
 }

@@ -14,7 +14,7 @@
 //!   `owns_topic`, `durability`, `replication`, `publish_per_second` and `deliver_per_second` instead of
 //!   `group` and some of the figures.
 //! - `queue describe` prints an object with `queue`, `group`, `state`, `protocol` (always `share`), `consumers`, the
-//!   figures, `topics` (names), `dead_letter_topic` and these arrays:
+//!   figures, `topics` (names), `dead_letter_topic`, `protected` and these arrays:
 //!   - `queues`: the group's rows of `queue list`.
 //!   - `partitions`: `topic`, `partition`, `start_offset`, the figures, `error`, `dead_letter_error`,
 //!     `blocking_offset` and `blocking_key`. The last four are usually null.
@@ -52,7 +52,7 @@ use wire::kafka::describe_share_group_offsets::DescribeShareGroupOffsetsResponse
 
 pub(super) use self::records::topic_to_search;
 use self::resolve::{Queue, api, resolve};
-use super::{amqp, attention, config, group, inventory};
+use super::{amqp, attention, config, group, inventory, protection};
 use crate::args::groups::{ResetArgs, ResetTargetArgs};
 use crate::args::inventory::QueueListArgs;
 use crate::args::queues::{QueueCommand, QueueName};
@@ -70,9 +70,11 @@ pub(crate) fn run(command: &QueueCommand) -> Result<(), CliError> {
         QueueCommand::Peek { read, truncate } => records::peek(read, *truncate),
         QueueCommand::Get { read, requeue, reject } => records::get(read, *requeue, *reject),
         QueueCommand::DeadLetters(args) => dead_letters::run(args),
+        QueueCommand::Protect(queue) => protect(queue, true),
+        QueueCommand::Unprotect(queue) => protect(queue, false),
         QueueCommand::Purge { queue, consent } => purge(queue, *consent),
-        QueueCommand::Delete { queue, if_empty, if_unused, yes } => {
-            delete(queue, *if_empty, *if_unused, *yes)
+        QueueCommand::Delete { queue, if_empty, if_unused, consent } => {
+            delete(queue, *if_empty, *if_unused, *consent)
         }
     }
 }
@@ -114,19 +116,34 @@ fn purge(QueueName { name, scope }: &QueueName, consent: ConfirmArgs) -> Result<
     group::move_offsets(cluster, &to_end, Some(&backlog))
 }
 
-fn delete(queue: &QueueName, if_empty: bool, if_unused: bool, yes: bool) -> Result<(), CliError> {
+fn delete(queue: &QueueName, if_empty: bool, if_unused: bool, consent: ConfirmArgs) -> Result<(), CliError> {
     let (cluster, name) = (&mut Cluster::connect_default()?, queue.name.as_str());
     let group = match resolve(cluster, name, &queue.scope)? {
         Queue::Amqp(vhost) => {
-            return amqp::queues::delete(&mut api(cluster, &vhost)?, name, if_empty, if_unused, yes);
+            return amqp::queues::delete(&mut api(cluster, &vhost)?, name, if_empty, if_unused, consent);
         }
         Queue::Share(group) | Queue::Pop(group) => group,
     };
     if if_empty && group.partitions().any(|(_, partition)| partition.lag != 0 || partition.error_code != 0) {
         return Err(CliError::Failed(format!("cannot delete group {name}: its queue is not empty")));
     }
-    output::confirm(yes, &format!("Delete group {name} with its delivery state and settings?"))?;
+    if !output::confirm_effect(consent, || Ok(group::deletion_effect(cluster, &[name.to_owned()])))? {
+        return Ok(());
+    }
     group::delete(cluster, name)
+}
+
+fn protect(QueueName { name, scope }: &QueueName, is_protected: bool) -> Result<(), CliError> {
+    let cluster = &mut Cluster::connect_default()?;
+    match resolve(cluster, name, scope)? {
+        Queue::Amqp(vhost) => {
+            let queue = amqp::queues::protect(&mut api(cluster, &vhost)?, name, is_protected)?;
+            protection::report(&queue, is_protected)
+        }
+        Queue::Share(group) | Queue::Pop(group) => {
+            protection::set_on_group(cluster, name, &queue_topics(&group), is_protected)
+        }
+    }
 }
 
 /// Returns the names of the topics on which a group has queues.
@@ -264,6 +281,7 @@ pub(crate) fn describe(
     description["dead_letter_topic"] = dead_letter_topic.into();
     description["queues"] = queue_rows(group, dead_letter_topic).into();
     description["queue"] = group.id.as_str().into();
+    description["protected"] = protection::fetch(cluster, &queue_settings::target(&group.id)).into();
     description["consumers"] = group.members.len().into();
     let totals =
         share_group::figures(&group.partitions().map(|(_, partition)| partition).collect::<Vec<_>>());
@@ -280,7 +298,7 @@ pub(crate) fn describe(
     output::print(&description, |description| {
         let partition_columns = [&["topic", "partition", "start_offset"][..], &FIGURES].concat();
         output::sections([
-            summary,
+            summary + if description["protected"] == true { "protected against deletion\n" } else { "" },
             output::table(&description["settings"], &["setting", "value", "from"]),
             output::table(&description["members"], &["member", "client_id", "host", "topics", "partitions"]),
             output::table(&description["partitions"], &partition_columns),

@@ -10,7 +10,7 @@ use broker_client::cluster::{Cluster, IfMissing, PAGE_PARTITIONS};
 use broker_client::configs::{self, RESOURCE_TOPIC, config_target};
 use broker_client::error::CliError;
 use broker_client::interrupt;
-use broker_client::offsets::TOPICS_PER_REQUEST;
+use broker_client::offsets::{Bounds, TOPICS_PER_REQUEST};
 use broker_client::output::{self, note, pluralize};
 use broker_client::position::{self, Position, Target};
 use broker_client::retry::{RETRY_TIMEOUT, RetryState};
@@ -30,7 +30,7 @@ use wire::kafka::{ErrorCode, Request as _, Str};
 
 use super::inventory::{self, topic_usage};
 use super::partition_figures::PartitionFigures;
-use super::{config, remote};
+use super::{config, protection, remote};
 use crate::args::{CreateTopicArgs, TopicCommand};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -53,20 +53,27 @@ pub(crate) fn run(command: &TopicCommand) -> Result<(), CliError> {
             list(text, after, count.unwrap_or(usize::MAX), *internal, is_long)
         }
         TopicCommand::Describe { name, no_usage } => describe(name, !no_usage),
-        TopicCommand::Alter { name, configs, unset } => config::alter(&config_target(name), configs, unset),
+        TopicCommand::Alter { name, configs, unset, consent } => {
+            config::alter_with_consent(&config_target(name), configs, unset, *consent)
+        }
         TopicCommand::AddPartitions { name, count, num } => {
             add_partitions(name, count.or(*num).unwrap_or_default())
         }
+        TopicCommand::Protect { names } => protection::set_on_topics(names, true),
+        TopicCommand::Unprotect { names } => protection::set_on_topics(names, false),
         TopicCommand::Trim { name, before, partition, id, consent } => {
             trim(name, id.as_deref(), &Target::parse(before)?, *partition, *consent)
         }
-        TopicCommand::Delete { names, yes, if_exists, force } => {
+        TopicCommand::Delete { names, consent, if_exists, force } => {
             let mut cluster = Cluster::connect_default()?;
             if !if_exists {
                 cluster.require_topics(&names.iter().map(String::as_str).collect::<Vec<_>>())?;
             }
-            topic_usage::check_deletion(cluster.bootstrap(), names, *force)?;
-            output::confirm(*yes, &format!("Delete {} and all records?", names.join(", ")))?;
+            names.iter().try_for_each(|name| protection::check_topic(&mut cluster, "delete", name))?;
+            topic_usage::check_deletion(cluster.bootstrap(), names, *force, consent.dry_run)?;
+            if !output::confirm_effect(*consent, || deletion_effect(&mut cluster, names))? {
+                return Ok(());
+            }
             delete(names, *if_exists)
         }
         TopicCommand::Shard(command) => super::shards::run(command),
@@ -368,6 +375,7 @@ fn describe(name: &str, with_usage: bool) -> Result<(), CliError> {
     let description = json!({
         "topic": name,
         "features": (!settings.is_empty()).then_some(&features),
+        "protected": (!settings.is_empty()).then(|| !topic.is_view && protection::is_set(&settings)),
         "id": topic.topic_id.to_string(),
         "partitions": partitions.collect::<Value>(),
         "settings": settings.iter().filter(|setting| setting.config_source == SOURCE_TOPIC).map(config::row).collect::<Value>(),
@@ -418,6 +426,7 @@ fn enabled_features(settings: &[Setting]) -> Vec<&'static str> {
         ("delay.enable", "half messages"),
         ("dedup.window.ms", "deduplication"),
         ("index.keys", "key index"),
+        ("deletion.protection", "deletion protection"),
     ];
     features
         .into_iter()
@@ -471,12 +480,20 @@ fn trim(
     }
     let settings = configs::describe(&mut cluster, &config_target(name)).unwrap_or_default();
     check_trimmable(name, &settings)?;
+    protection::check_topic(&mut cluster, "trim", name)?;
     let partitions = position::partitions(&topic, only)?;
     let starts = Position::Beginning.resolve(&mut cluster, &topic, &partitions)?;
     let new_starts = before.resolve(&mut cluster, &topic, only)?;
     let deleted_count = |index: &i32| new_starts[index] - starts[index];
     let rows = new_starts.iter().map(|(index, offset)| json!({ "topic_id": topic_id, "partition": index, "start": starts[index], "new_start": offset, "records_deleted": deleted_count(index) }));
-    output::list(rows.collect(), &["partition", "start", "new_start", "records_deleted"])?;
+    let (mut rows, mut columns) =
+        (rows.collect::<Vec<_>>(), vec!["partition", "start", "new_start", "records_deleted"]);
+    before.add_time(&mut rows, &mut columns);
+    output::list(rows, &columns)?;
+    if !confirm.yes {
+        let range = |(index, end): (&i32, &i64)| ((name_of(&topic), *index), starts[index]..*end);
+        topic_usage::note_unread(cluster.bootstrap(), &new_starts.iter().map(range).collect());
+    }
     let records = pluralize(new_starts.keys().map(deleted_count).sum::<i64>() as usize, "record");
     if is_enabled(&settings, "delay.enable") {
         note(&format!(
@@ -510,7 +527,9 @@ fn trim(
             .call(&DeleteRecordsRequest { topics, timeout_ms: TIMEOUT.as_millis() as i32 })?;
         for result in CliError::single_result(response.topics)?.partitions {
             let hint = match ErrorCode::from_code(result.error_code) {
-                Some(ErrorCode::PolicyViolation) => Some(NOT_TRIMMABLE),
+                Some(ErrorCode::PolicyViolation) => Some(
+                    "the topic or one of its queues is protected, or its cleanup.policy does not include delete",
+                ),
                 Some(ErrorCode::RequestTimedOut) => {
                     Some("a backup is copying it, or the request timed out; try again later")
                 }
@@ -536,6 +555,28 @@ fn check_trimmable(name: &str, settings: &[Setting]) -> Result<(), CliError> {
         }
         _ => Ok(()),
     }
+}
+
+fn deletion_effect(cluster: &mut Cluster, names: &[String]) -> Result<String, CliError> {
+    let names: Vec<_> = names.iter().map(String::as_str).collect();
+    let mut topics = cluster.metadata(Some(&names), IfMissing::Fail)?.topics;
+    topics.retain(|topic| topic.error_code != ErrorCode::UnknownTopicOrPartition.code());
+    let bounds = Bounds::fetch(cluster, &topics);
+    let describe = |topic: &MetadataResponseTopic| {
+        let name = name_of(topic);
+        if topic.is_view {
+            return format!("view {name}, whose records stay in its source");
+        }
+        let counts = topic.partitions.iter().map(|it| bounds.lag(&(name.clone(), it.partition_index), 0));
+        let records = counts.sum::<Option<i64>>().filter(|_| topic.error_code == 0);
+        format!("topic {name} with {}", output::pluralize_if_known(records.map(i64::unsigned_abs), "record"))
+    };
+    let effects: Vec<_> = topics.iter().map(describe).collect();
+    Ok(if effects.is_empty() {
+        "delete nothing".to_owned()
+    } else {
+        format!("delete {}", effects.join(", and "))
+    })
 }
 
 fn delete(names: &[String], if_exists: bool) -> Result<(), CliError> {

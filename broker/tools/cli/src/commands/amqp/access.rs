@@ -18,7 +18,11 @@ pub(super) fn vhost(api: &mut Api<'_>, command: &VhostCommand) -> Result {
             output::print_message(&format!("{verb} {target}"))
         }
         VhostCommand::Delete(vhost) => {
-            remove(api, &api.object(&VHOST, &vhost.name)?, vhost.yes, " with all its queues and messages")
+            let target = api.object(&VHOST, &vhost.name)?;
+            remove(api, &target, vhost.consent, |api| {
+                let count = api.get(&target).unwrap_or_default()["messages"].as_u64();
+                format!(" with all its queues, which hold {}", output::pluralize_if_known(count, "message"))
+            })
         }
     }
 }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::api::{Api, Target, exchange_name};
 use super::kinds::{BINDING, EXCHANGE, Kind, QUEUE};
-use super::{Result, remove, show, table};
+use super::{Result, remove, routes, show, table};
 use crate::args::amqp::entities::{BindArgs, BindingCommand, DeclareArgs, ExchangeCommand};
 
 pub(super) fn exchange(api: &mut Api<'_>, command: &ExchangeCommand) -> Result {
@@ -19,7 +19,22 @@ pub(super) fn exchange(api: &mut Api<'_>, command: &ExchangeCommand) -> Result {
         }
         ExchangeCommand::Delete { exchange, if_unused } => {
             let target = api.object(&EXCHANGE, &exchange.name)?.with_flag("if-unused", *if_unused);
-            remove(api, &target, exchange.yes, " and its bindings")
+            routes::warn_of_sources(api, EXCHANGE.noun, &exchange.name);
+            let bindings = ["source", "destination"]
+                .map(|side| api.object(&EXCHANGE, &exchange.name).map(|it| it.join(&["bindings", side])));
+            remove(api, &target, exchange.consent, |api| {
+                let count = |side: &Result<Target>| {
+                    Some(show::items(&api.get(side.as_ref().ok()?).ok()?).len() as u64)
+                };
+                let bindings = output::pluralize_if_known(bindings.iter().map(count).sum(), "binding");
+                match api.get(&target).unwrap_or_default()["messages_delayed"].as_u64() {
+                    Some(count) => format!(
+                        " with {bindings} and {}",
+                        output::pluralize(count as usize, "delayed message")
+                    ),
+                    None => format!(" with {bindings}"),
+                }
+            })
         }
     }
 }
@@ -83,6 +98,10 @@ pub(super) fn declare(
     body["auto_delete"] = args.auto_delete.into();
     let target = api.object(kind, &args.name)?;
     let is_new = api.put("declare", &target, &body)?;
+    if ["x-dead-letter-exchange", "alternate-exchange"].iter().any(|key| body["arguments"].get(key).is_some())
+    {
+        routes::warn_of_dead_end(api, kind.noun, &args.name);
+    }
     output::print_message(&if is_new {
         format!("declared {target}")
     } else {

@@ -10,9 +10,9 @@ use broker_operations::Reference;
 use broker_operations::inventory::{ListDeadLetterQueues, ListQueues};
 use serde_json::{Value, json};
 
-use super::api::{Api, DEFAULT_EXCHANGE, parse};
-use super::kinds::{EXCHANGE, QUEUE};
-use super::{Result, entities, messages, remove, show};
+use super::api::{Api, DEFAULT_EXCHANGE, Target, parse};
+use super::kinds::QUEUE;
+use super::{Result, entities, messages, remove, routes, show};
 use crate::args::amqp::entities::{ArgumentArgs, DeclareArgs};
 use crate::args::queues::{AmqpQueueOptions, CreateQueueArgs, ReadArgs};
 use crate::commands::inventory;
@@ -32,7 +32,7 @@ pub(crate) fn create(api: &mut Api<'_>, args: &CreateQueueArgs) -> Result {
     };
     entities::declare(api, &QUEUE, &common, json!({}), &queue_arguments(options, args.delivery_limit))?;
     warn_of_unrelated_topic(api, &common.name);
-    warn_of_misspellings(api, options);
+    warn_of_misspellings(options);
     Ok(())
 }
 
@@ -40,26 +40,43 @@ pub(crate) fn describe(api: &mut Api<'_>, name: &str, history: &Value) -> Result
     show::describe_queue(api, name, history)
 }
 
-pub(crate) fn delete(api: &mut Api<'_>, name: &str, if_empty: bool, if_unused: bool, yes: bool) -> Result {
+pub(crate) fn delete(
+    api: &mut Api<'_>,
+    name: &str,
+    if_empty: bool,
+    if_unused: bool,
+    consent: ConfirmArgs,
+) -> Result {
     let target = api.object(&QUEUE, name)?.with_flag("if-empty", if_empty).with_flag("if-unused", if_unused);
-    remove(api, &target, yes, " and all its messages")
+    routes::warn_of_sources(api, QUEUE.noun, name);
+    remove(api, &target, consent, |api| {
+        let queue = api.get(&target).unwrap_or_default();
+        let [messages, consumers] = [("messages", "message"), ("consumers", "consumer")]
+            .map(|(key, noun)| output::pluralize_if_known(queue[key].as_u64(), noun));
+        format!(" with {messages}, and cancel {consumers}")
+    })
 }
 
 pub(crate) fn purge(api: &mut Api<'_>, name: &str, consent: ConfirmArgs) -> Result {
     let target = api.object(&QUEUE, name)?;
-    let backlog = |count: &Value| match count.as_u64() {
-        Some(count) => format!("{} of {target}", pluralize(count as usize, "ready message")),
-        None => format!("an unknown number of ready messages of {target}"),
+    let backlog = |count: &Value| {
+        format!("{} of {target}", output::pluralize_if_known(count.as_u64(), "ready message"))
     };
-    if !consent.yes {
-        let ready = backlog(&api.get(&target)?["messages_ready"]);
-        if !output::should_apply(consent, &format!("Purge {ready}?"))? {
-            return output::print_message(&format!("would purge {ready}"));
-        }
+    let effect = || Ok(format!("purge {}", backlog(&api.get(&target)?["messages_ready"])));
+    if !output::should_apply_effect(consent, effect)? {
+        return Ok(());
     }
     let contents = target.clone().join(&["contents"]).with_flag("report", true);
     let report = parse(&api.send("DELETE", "purge", &contents, bytes::Bytes::new())?.body)?;
     output::print_message(&format!("purged {}", backlog(&report["message_count"])))
+}
+
+/// Sets whether a queue is protected, and returns the words that name the queue.
+pub(crate) fn protect(api: &mut Api<'_>, name: &str, is_protected: bool) -> Result<String> {
+    let target = api.object(&QUEUE, name)?;
+    let (method, action) = if is_protected { ("PUT", "protect") } else { ("DELETE", "unprotect") };
+    api.send(method, action, &target.clone().join(&["protection"]), bytes::Bytes::new())?;
+    Ok(target.to_string())
 }
 
 pub(crate) fn peek(api: &mut Api<'_>, args: &ReadArgs, truncate_bytes: Option<u64>) -> Result {
@@ -178,22 +195,72 @@ fn warn_of_unrelated_topic(api: &mut Api<'_>, name: &str) {
 }
 
 /// Warns of misspelled names, which a declaration accepts as in RabbitMQ.
-fn warn_of_misspellings(api: &mut Api<'_>, options: &AmqpQueueOptions) {
-    let mut exchange = options.dead_letter_exchange.as_deref();
-    for (name, value) in &options.arguments {
+fn warn_of_misspellings(options: &AmqpQueueOptions) {
+    for (name, _) in &options.arguments {
         let nearest = suggest_queue_argument(name);
         if !nearest.is_empty() {
             note(&sanitize(&format!("warning: the argument {name} has no effect{nearest}")));
-        } else if name == "x-dead-letter-exchange" {
-            exchange = value.as_str();
         }
     }
-    if let Some(name) = exchange.filter(|name| !name.is_empty()) {
-        let nearest = api.suggest(EXCHANGE.noun, name);
-        if !nearest.is_empty() {
-            note(&sanitize(&format!("warning: the dead-letter exchange {name} does not exist{nearest}")));
+}
+
+/// Describes the ready messages that the limits of a policy may remove from existing queues, if there are any. The
+/// count is an upper bound, since a queue may follow another policy.
+pub(super) fn loss_by_policy(api: &mut Api<'_>, policy: &Value) -> Option<String> {
+    let limits = &policy["definition"];
+    let keys = ["max-length", "max-length-bytes", "message-ttl", "max-age", "expires"];
+    if policy["apply-to"] == "exchanges" || keys.iter().all(|key| limits[key].is_null()) {
+        return None;
+    }
+    let drops_head = limits["overflow"].as_str().is_none_or(|overflow| overflow == "drop-head");
+    let at_risk = |queue: &Value| {
+        let (ready, applied) = (queue["messages_ready"].as_u64()?, &queue["effective_policy_definition"]);
+        let is_new = |key: &str| !limits[key].is_null() && limits[key] != applied[key];
+        let is_tighter = |key: &str| {
+            is_new(key) && applied[key].as_u64().is_none_or(|old| limits[key].as_u64() < Some(old))
+        };
+        let is_too_large = is_tighter("max-length-bytes")
+            && queue["message_bytes"].as_u64() > limits["max-length-bytes"].as_u64();
+        if is_tighter("message-ttl")
+            || is_tighter("expires")
+            || is_new("max-age")
+            || (drops_head && is_too_large)
+        {
+            return Some(ready);
+        }
+        Some(
+            limits["max-length"]
+                .as_u64()
+                .filter(|_| drops_head)
+                .map_or(0, |length| ready.saturating_sub(length)),
+        )
+    };
+    // The filter of a listing ignores case unless the pattern turns that off.
+    let pattern = format!("(?-i){}", policy["pattern"].as_str()?);
+    let listing = Target::new(&[QUEUE.path, api.vhost()], "the queues")
+        .with("name", &pattern)
+        .with_flag("use_regex", true);
+    let (mut messages, mut queues) = (Some(0), 0);
+    for number in 1_u64.. {
+        let page = match api.get(&listing.clone().with("page", &number.to_string())) {
+            Ok(page) => page,
+            Err(CliError::AccessDenied(_) | CliError::Unreachable { .. }) => {
+                return Some("an unknown number of ready messages".to_owned());
+            }
+            // The request that sets the policy reports an invalid pattern or virtual host.
+            Err(_) => break,
+        };
+        for count in show::items(&page["items"]).iter().map(&at_risk).filter(|count| *count != Some(0)) {
+            messages = messages.zip(count).map(|(sum, count)| sum + count);
+            queues += 1;
+        }
+        if page["page_count"].as_u64() <= Some(number) {
+            break;
         }
     }
+    let bound = if messages.is_some() { "up to " } else { "" };
+    let messages = output::pluralize_if_known(messages, "ready message");
+    (queues > 0).then(|| format!("{bound}{messages} from {}", pluralize(queues, "queue")))
 }
 
 fn queue_arguments(args: &AmqpQueueOptions, delivery_limit: Option<u32>) -> Value {

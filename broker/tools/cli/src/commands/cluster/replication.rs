@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use broker_client::args::ConfirmArgs;
 use broker_client::connection::Connection;
 use broker_client::error::CliError;
 use broker_client::output::{self, note, pluralize};
@@ -123,11 +124,14 @@ pub(crate) fn list_losses() -> Result<(), CliError> {
 }
 
 /// Runs `corelane cluster clear-losses`, and returns the message to print.
-pub(crate) fn clear_losses(yes: bool) -> Result<String, CliError> {
+pub(crate) fn clear_losses(consent: ConfirmArgs) -> Result<String, CliError> {
     let count = fetch_losses()?.count;
     let reports = pluralize(count as usize, "loss report");
+    if consent.dry_run {
+        return Ok(format!("would clear {reports}"));
+    }
     if count > 0 {
-        output::confirm(yes, &format!("Clear {reports}?"))?;
+        output::confirm(consent.yes, &format!("Clear {reports}?"))?;
     }
     operation::call(&ClearLosses { count }, "clear the loss reports")?;
     Ok(format!("cleared {reports}"))

@@ -87,10 +87,16 @@ fn create_share_group(
         .transpose()?;
     let mut router = Router::connect(RETRY_TIMEOUT)?;
     let existing = router.retry(|router| ShareGroup::find(&mut router.cluster, id))?;
+    if existing.is_some() && args.new {
+        return Err(CliError::Failed(format!("share group {id} already exists; choose another name")));
+    }
     if existing.is_none() {
         share_group::check_name_is_free(&mut router.cluster, id)?;
         if args.topics.is_empty() {
             return Err(consumer_group::not_found(&mut router.cluster, id, "specify a --topic to create it"));
+        }
+        if args.filter.is_none() {
+            warn_of_stored_filter(&mut router.cluster, id);
         }
     }
     let mut starts = Vec::new();
@@ -197,6 +203,17 @@ fn create_dead_letter_topic(cluster: &mut Cluster, name: &str, dry_run: bool) ->
         dry_run,
     };
     topic::create_quietly(cluster, name, &options)
+}
+
+/// Warns if a new group inherits a filter, which was stored in advance or left behind by 0.1.0.
+fn warn_of_stored_filter(cluster: &mut Cluster, id: &str) {
+    let settings = queue_settings::fetch(cluster, id).unwrap_or_default();
+    let stored = settings.iter().find(|it| it.name == "share.filter").and_then(|it| it.value.as_deref());
+    if let Some(filter) = stored.filter(|filter| !filter.is_empty()) {
+        output::note(&output::sanitize(&format!(
+            "warning: the stored setting share.filter={filter} applies, so the group skips all other records"
+        )));
+    }
 }
 
 /// Says so if a `retention.ms` that a user has set applies to the new queue, since only the default waits for it.
