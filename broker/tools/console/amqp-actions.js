@@ -85,13 +85,10 @@ export function unbindButton({ vhost, exchange, to, destination, routing_key, id
     option("--to-exchange", to === "exchange"),
     option("--id", id),
   );
-  const button = action("Unbind", `Unbind ${destination} from ${exchange}`, {
+  return action("Unbind", `Unbind ${destination} from ${exchange}`, {
     warning: `Messages are no longer routed through the binding with the routing key "${routing_key}".`,
     args: () => args,
   });
-  // A refresh keeps a button that equals its replacement, so the buttons of different bindings must differ.
-  button.dataset.command = JSON.stringify(args);
-  return button;
 }
 
 /** Returns the action that publishes a message to an `exchange`, or directly to a `queue`. */

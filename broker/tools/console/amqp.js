@@ -14,6 +14,7 @@ import { messageRateChart } from "./overview.js";
 import { queueList } from "./queues.js";
 import { DEFAULT_EXCHANGE, asyncTiles, flowButton, queueListRoute } from "./resources.js";
 import { routeTestButton } from "./route-test.js";
+import { protectionTile, protectionTools } from "./settings.js";
 import { chart, count, h, link, optionalColumn, route, seconds, size, statusLabel, table, tiles, warningCount } from "./view.js";
 
 /** The two menu entries that have tabs. */
@@ -204,16 +205,23 @@ function queue(vhost, name) {
   const consumers = table("Consumers", [linkColumn("connection"), ...CONSUMER_COLUMNS], CONSUMER_OPTIONS);
   const purge = action("Purge", `Purge ${name}`, {
     warning: "All ready messages are deleted permanently. Unacknowledged messages remain.",
+    count: true,
     args: () => inVhost("purge", "--yes"),
   });
   const remove = action("Delete", `Delete ${name}`, {
     warning: "The queue and all its messages are deleted permanently, and its consumers are canceled.",
+    count: true,
     args: () => inVhost("delete"),
     redirect: route("queues"),
   });
   const [redrive, find] = [redriveQueue(vhost, name), h("a", { class: "button", hidden: true }, "Find a message")];
+  const protection = protectionTools(name, inVhost, [purge, remove]);
+  const peeked = messages(vhost, name, find);
   async function refresh(read) {
     const [[queue]] = await Promise.all([read(inVhost("describe", "--history")), bound.load(read)]);
+    // The dead-letter queue of a JMS queue is created for its first message.
+    const holder = (name) => (queue.jms && queue.dead_letters === 0 ? name : objectLink("queues", vhost, name));
+    const holders = () => queue.dead_letter_queues.flatMap((name) => [", ", holder(name)]).slice(1);
     summary.show({
       Ready: count(queue.ready),
       ...((queue.jms || queue.awaiting_redelivery > 0) && { "Awaiting redelivery": count(queue.awaiting_redelivery) }),
@@ -222,13 +230,15 @@ function queue(vhost, name) {
       Consumers: count(queue.consumers),
       Size: size(queue.size_bytes),
       ...(!queue.topic && { "Overflow on disk": size(queue.overflow_bytes) }),
-      ...(queue.dead_letter_queue && { "Dead letters": warningCount(queue.dead_letters ?? 0) }),
+      ...(queue.dead_letter_queue && { "Dead letters": h("span", {}, warningCount(queue.dead_letters), h("small", {}, " in ", holders())) }),
       ...asyncTiles(queue),
+      ...protectionTile(queue),
       State: STATE.show(queue),
     });
     backlog.show(queue.history);
     rates.add(queue.publish_per_second, queue.deliver_per_second);
     consumers.show(queue.consumer_details);
+    protection.show(queue.topic ? queue.protected : null);
     purge.hidden = redrive.hidden = queue.type === "stream";
     [find.hidden, find.href] = [!queue.topic, route("topics", queue.topic, "records")];
     const delay = queue.redelivery_delay;
@@ -240,11 +250,12 @@ function queue(vhost, name) {
       "Ignored policies": queue.ignored_policies?.join("; "),
       "Delivery limit": queue.delivery_limit?.toString(),
       "Redelivery delay": delay && `${count(delay.initial_ms)} ms, doubling up to ${count(delay.max_ms)} ms`,
-      "Dead-letter queue": queue.dead_letters ? objectLink("queues", vhost, queue.dead_letter_queue) : queue.dead_letter_queue,
+      "Dead-letter queue": queue.dead_letter_queue && holders(),
       Topic: queue.topic && link("topics", queue.topic),
       Node: queue.node,
       Replicas: queue.replicas?.join(", "),
     });
+    await peeked.follow(queue);
   }
   return {
     title: name,
@@ -254,10 +265,11 @@ function queue(vhost, name) {
       publishAction(vhost, { queue: name }),
       bindAction(vhost, { queue: name }),
       redrive,
+      ...protection.buttons,
       purge,
       remove,
     ],
-    parts: [summary, charts, messages(vhost, name, find), bound, consumers, details],
+    parts: [summary, charts, peeked, bound, consumers, details],
     refresh,
   };
 }
@@ -274,6 +286,7 @@ function exchange(vhost, name) {
   incoming.hidden = true;
   const remove = action("Delete", `Delete ${name}`, {
     warning: "The exchange and its bindings are deleted. Clients that still publish to it receive an error.",
+    count: true,
     args: () => inVhost("delete"),
     redirect: route("amqp", "exchanges", vhost),
   });
@@ -281,13 +294,15 @@ function exchange(vhost, name) {
   [bind.hidden, remove.hidden] = [name === DEFAULT_EXCHANGE, name.startsWith("amq.")];
   async function refresh(read) {
     const [[exchange]] = await Promise.all([read(inVhost("describe")), outgoing.load(read)]);
+    // An exchange has no figures until its first message, or while a node does not report its part.
+    const figure = (key) => exchange[key] ?? (exchange.missing_nodes.length ? null : 0);
     summary.show({
-      In: perSecond(exchange.in_per_second ?? 0),
-      Out: perSecond(exchange.out_per_second ?? 0),
-      "Unroutable, dropped": warningCount(exchange.unroutable_dropped ?? 0),
-      "Unroutable, returned": count(exchange.unroutable_returned ?? 0),
+      In: perSecond(figure("in_per_second")),
+      Out: perSecond(figure("out_per_second")),
+      "Unroutable, dropped": warningCount(figure("unroutable_dropped")),
+      "Unroutable, returned": count(figure("unroutable_returned")),
     });
-    rates.add(exchange.in_per_second ?? 0, exchange.out_per_second ?? 0);
+    rates.add(figure("in_per_second"), figure("out_per_second"));
     incoming.show(exchange.incoming_bindings);
     [incoming.hidden, publish.hidden] = [!exchange.incoming_bindings.length, exchange.internal];
     details.show({

@@ -9,11 +9,18 @@ const source = (row) => ["--cluster", "--no-wait", `--id=${row.id}`, `--source-c
 function backupActions(row) {
   const check = action("Check", `Check backup ${row.id}`, { args: () => command("backup check", [], source(row)) });
   const restore = action("Restore", `Restore backup ${row.id}`, {
-    fields: [{ name: "topics", label: "Topics", placeholder: "A regular expression; required unless the cluster is new" }],
-    args: (form) => command("backup restore", [], source(row), option("--topics", form.topics)),
+    details: h("p", {}, "A cluster that is in use needs topics or a queue. Groups that have members keep their offsets."),
+    fields: [
+      { name: "topics", label: "Topics", placeholder: "A regular expression" },
+      { name: "queue", label: "Or an AMQP queue" },
+      { name: "vhost", label: "Virtual host of the queue", placeholder: "/" },
+      { name: "as", label: "Restore under the name", placeholder: "the same name" },
+    ],
+    args: (form) => command("backup restore", [], source(row), ...["topics", "queue", "vhost", "as"].map((key) => option(`--${key}`, form[key]))),
   });
   const remove = action("Delete", `Delete backup ${row.id}`, {
     warning: "The backup cannot be restored afterwards.",
+    details: row.topics != null && h("p", {}, h("b", {}, `Created: ${row.created}. Topics: ${row.topics}. Size: ${size(row.size_bytes)}.`)),
     args: () => command("backup delete", [String(row.id)], ["--no-wait"]),
   });
   return h("span", {}, check, " ", restore, " ", row.own ? remove : "");
@@ -41,6 +48,7 @@ export function backups() {
     "started",
     { title: "Progress", show: (row) => `${size(row.done_bytes)} of ${size(row.total_bytes)}` },
     "error",
+    { key: "notes", show: (row) => row.notes?.map((note) => h("div", {}, note)) ?? "" },
     { title: "Actions", show: cancel },
   ]);
   const cluster = { key: "cluster", show: (row) => (row.own ? "This cluster" : row.cluster) };
@@ -58,7 +66,7 @@ export function backups() {
     async refresh(read) {
       const [status] = await read(["backup", "status"]);
       summary.show({
-        "Last backup": time(status.last_backup, "Never"),
+        "Last backup": time(status.last_backup, "None"),
         "Next backup": time(status.next_backup, "Not scheduled"),
         Interval: duration(status.interval_ms),
         "Scheduled backups to keep": String(status.keep),

@@ -48,10 +48,22 @@ function redriveProgress({ redriven, failed, unmatched, expired, remaining, curs
   ].filter(Boolean);
 }
 
+/** Names the source of a redrive, which for an AMQP queue can be its dead-letter queue, and counts its messages. */
+const REDRIVE_COUNT = {
+  options: ["--time-limit-ms", STEP_MS],
+  describe([{ from, vhost, redriven, remaining, failed, targets }]) {
+    const amount = `${remaining ? "up to " : ""}${records(redriven + remaining)}`;
+    const names = targets.map((target) => target.queue ?? target.topic).join(", ");
+    const effect = vhost ? `move ${amount} out of the queue ${from}` : `copy ${amount} from the topic ${from}`;
+    return `This will ${effect}${names && ` to ${names}`}.${failed ? ` ${records(failed)} cannot be redriven.` : ""}`;
+  },
+};
+
 /** Returns the action that moves the messages of an AMQP queue. */
 export const redriveQueue = (vhost, queue) =>
-  action("Redrive", `Redrive the messages in ${queue}`, {
-    warning: "Each ready message leaves this queue once its target has stored it. Closing this dialog stops the redrive.",
+  action("Redrive", "Redrive the messages that have failed", {
+    warning: "Each message is removed from its queue once its target has stored it.",
+    count: REDRIVE_COUNT,
     fields: [
       { name: "to", label: "Target queue", placeholder: "the queue that dead-lettered each message" },
       { name: "message_id", label: "Message ID", placeholder: "any" },
@@ -87,7 +99,8 @@ function redriveAll(topic, { title, targets, effect }) {
   return action("Redrive all", `Redrive all ${title.toLowerCase()} in ${topic}`, {
     warning:
       `The ${title.toLowerCase()} that have not been redriven yet are sent back to ${targets}. ${effect} ` +
-      "Closing this dialog stops the redrive, and the next one continues from there.",
+      "If you stop the redrive, the next one continues from there.",
+    count: REDRIVE_COUNT,
     fields: [
       { ...FILTER_FIELD, help: "With a filter, the dead letters that do not match remain for a later redrive." },
       ...REDRIVE_FIELDS,
@@ -111,6 +124,7 @@ function revivablePanel(group) {
   const text = h("p");
   const revive = action("Deliver again", `Deliver again the records that ${group} gave up`, {
     warning: "The group's consumers receive these records again, with their delivery counts reset.",
+    count: { describe: ([{ revived }]) => `This will deliver ${records(revived)} again.` },
     args: () => command("redrive", [], option("--group", group), "--dead"),
     report: ([{ revived }]) => [h("p", { class: "good" }, `Done. ${records(revived)} will be delivered again.`)],
   });

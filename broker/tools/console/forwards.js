@@ -15,7 +15,7 @@ const NEW_OWNER = { name: "to", label: "New owner", placeholder: "Yourself" };
 export const FORWARD_STATE_COLUMN = {
   key: "state",
   show: ({ state, reason }) => [
-    h("span", { class: STATES[state] }, state ?? "–"),
+    reason && state !== "paused" ? h("span", { class: "bad" }, "dead end") : h("span", { class: STATES[state] }, state ?? "–"),
     reason && h("small", { class: "wrapped" }, reason),
   ],
 };
@@ -38,7 +38,7 @@ export function forwardTable(title) {
     { title: "Actions", show: ({ id, temporary }) => !temporary && transfer("Transfer", `Transfer ${id}`, [id]) },
   ];
   const node = table(title, columns, { empty: "No forwards.", narrow: ["state"] });
-  const [showRows, urgency] = [node.show, ({ state }) => Object.keys(STATES).indexOf(state)];
+  const [showRows, urgency] = [node.show, ({ state, reason }) => (reason ? 0 : Object.keys(STATES).indexOf(state))];
   const toRow = (row) => ({ ...row, from: row.source.name, to: row.target.name, kind: KINDS[row.kind] ?? row.kind });
   node.show = (rows) => showRows(rows.map(toRow).sort((a, b) => urgency(a) - urgency(b)));
   return node;

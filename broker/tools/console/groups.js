@@ -4,7 +4,7 @@ import { action } from "./action.js";
 import { backlogChart } from "./attention.js";
 import { POSITION_HINT, command, option, runCommand } from "./call.js";
 import { PREVIEW_BYTES_MAX, formatField, onwardRoute } from "./records.js";
-import { count, duration, h, link, route, seconds, table, tiles } from "./view.js";
+import { TARGET_TIME_COLUMNS, TIME_HELP, count, duration, h, link, route, seconds, table, tiles } from "./view.js";
 
 const LAG_COLUMNS = [{ key: "lag", bar: true }, "lag_seconds"];
 
@@ -28,6 +28,7 @@ function nextRecord(id, { topic, partition, position, lag }) {
   const skip = action("Skip", `Skip offset ${position} of ${topic}-${partition}`, {
     warning: "The group never receives this record. Stop its consumers first.",
     args: resetTo(position + 1),
+    count: { describe: ([[row]]) => `The committed offset changes from ${row.position} to ${row.new_position}.` },
     // The committed offset may be that of a transaction marker, or of a record that was deleted.
     async prepare() {
       const range = ["--partition", partition, "--from", position, "--count", 1, "--time-limit-ms", 2000];
@@ -58,7 +59,7 @@ function group(id) {
     action("Reset offsets", `Reset offsets of ${id}`, {
       warning: "Stop the group's consumers first. After the reset they may reprocess or skip records.",
       fields: [
-        { name: "position", label: "Reset to", placeholder: POSITION_HINT, required: true },
+        { name: "position", label: "Reset to", placeholder: POSITION_HINT, help: TIME_HELP, required: true },
         { name: "topic", label: "Topic", placeholder: "all topics of the group" },
         { name: "partition", label: "Partition", type: "number", min: 0, placeholder: "all" },
       ],
@@ -78,10 +79,11 @@ function group(id) {
               option("--partition", form.partition),
               "--dry-run",
             ),
-      preview: ["topic", "partition", "position", "new_position", "change"],
+      preview: ["topic", "partition", "position", "new_position", "change", ...TARGET_TIME_COLUMNS],
     }),
     action("Delete", `Delete ${id}`, {
       warning: "The group's committed offsets are deleted permanently.",
+      count: true,
       args: () => command("group delete", [id]),
       redirect: route("groups"),
     }),

@@ -78,6 +78,7 @@ function details(name) {
       }),
       change("Fail over", "failover", {
         warning: "The topics become writable at once. Records that are not copied yet will never be copied.",
+        count: true,
         report,
       }),
       change("Delete", "delete", { redirect: "#/links" }),

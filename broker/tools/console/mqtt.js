@@ -1,7 +1,7 @@
 // The MQTT section, at #/mqtt/TAB/VHOST/NAME/USER. NAME is a client ID, or the topic filter for retained messages.
 
-import { action } from "./action.js";
-import { showBody } from "./amqp-messages.js";
+import { action, closeButton, dialog } from "./action.js";
+import { BODY_BYTES_MAX, body, showBody } from "./amqp-messages.js";
 import { command, option, runCommand } from "./call.js";
 import { isDisabled } from "./menu.js";
 import { messageRateChart } from "./overview.js";
@@ -77,6 +77,7 @@ function session(vhost, clientId, user) {
   const args = (verb) => command(`mqtt session ${verb}`, [clientId], option("--vhost", vhost), option("--user", user));
   const remove = action("Delete", `Delete session ${clientId}`, {
     warning: "Its subscriptions and queued messages are deleted, and its client is disconnected.",
+    count: true,
     args: () => args("delete"),
     redirect: route("mqtt", "sessions", vhost),
   });
@@ -106,24 +107,36 @@ function session(vhost, clientId, user) {
 
 function retained(selectedVhost, selectedFilter) {
   const [vhost, filter] = [selectedVhost || "/", selectedFilter || "#"];
-  const clear = (label, topics) =>
-    action(label, `Clear the retained messages of ${topics}`, {
+  const clear = (label, title, topics) =>
+    action(label, title, {
       warning: "New subscribers no longer receive them. Current subscribers are not notified.",
-      args: () => command("mqtt retained clear", [topics], option("--vhost", vhost)),
+      count: true,
+      async prepare() {
+        const args = command("mqtt retained clear", topics(), option("--vhost", vhost));
+        return { args: () => args };
+      },
     });
+  // The broker does not know the table's filter, so the rows that it leaves are named one by one.
+  const clearAll = clear("Clear all matches", `Clear the retained messages that match ${filter} and the table's filter`, () =>
+    list.query().text ? list.matchingRows().map((row) => row.topic) : [filter],
+  );
   async function open(row) {
     // A list without wildcards has more of the payload.
-    const { values } = await runCommand(command("mqtt retained list", [row.topic], option("--vhost", vhost)));
-    const { preview, size_bytes } = values[0]?.[0] ?? row;
-    showBody(`Retained message of ${row.topic}`, { value: preview }, size_bytes);
+    const args = command("mqtt retained list", [row.topic], option("--vhost", vhost));
+    const { stderr, values = [] } = await runCommand(args).catch((error) => ({ stderr: error.message }));
+    const [title, message] = [`Retained message of ${row.topic}`, values[0]?.[0]];
+    if (!message) return dialog(title, h("p", { class: "error" }, stderr || "The message is gone."), closeButton("Close"));
+    const { preview, preview_base64: value_base64, size_bytes } = message;
+    showBody(title, body({ value: value_base64 ? null : preview, value_base64, size_bytes }, BODY_BYTES_MAX), size_bytes);
   }
   const openButton = (row) => h("button", { "aria-label": `Open ${row.topic}`, onclick: () => open(row) }, "Open");
-  const actions = { title: "Actions", show: (row) => [openButton(row), clear("Clear", row.topic)] };
+  const actions = { title: "Actions", show: (row) => [openButton(row), clear("Clear", `Clear the retained messages of ${row.topic}`, () => [row.topic])] };
   const list = table("Retained messages", ["topic", QOS, "size_bytes", "expires_in_ms", "preview", actions], {
     narrow: ["preview"],
+    onfilter: () => (clearAll.disabled = !list.matchingRows().length),
   });
   const form = selector("retained", vhost, { label: "Topic filter", value: filter });
-  return { ...listPage(form, list, "retained", vhost, [filter]), tools: [clear("Clear all matches", filter)] };
+  return { ...listPage(form, list, "retained", vhost, [filter]), tools: [clearAll] };
 }
 
 function rules(vhost) {

@@ -8,10 +8,12 @@ import { deadLetters } from "./dead-letters.js";
 import { cappedTable, selector } from "./lists.js";
 import { usesAny } from "./menu.js";
 import { PROTOCOL_COLUMN, VHOST_COLUMN, asyncNote, protocolName, queueListRoute, resourceLink } from "./resources.js";
-import { settingsPanel } from "./settings.js";
-import { count, h, link, optionalColumn, patch, route, seconds, statusLabel, table, tiles } from "./view.js";
+import { protectionTile, protectionTools, settingsPanel } from "./settings.js";
+import { TIME_HELP, count, h, link, optionalColumn, patch, route, seconds, statusLabel, table, tiles } from "./view.js";
 
 const topicColumn = { key: "topic", show: (row) => (row.topic ? link("topics", row.topic) : "–") };
+/** The broker counts the records of a partition's backlog up to this length, and beyond it the offsets. */
+const COUNTED_OFFSETS_MAX = 1000;
 const isMeasured = (value) => value != null;
 
 export const queues = (group, ...rest) => (group ? queue(group, ...rest) : queueList(...rest));
@@ -38,7 +40,7 @@ export function queueList(protocol = "", vhost = "") {
     "in_flight",
     optionalColumn("in_backoff"),
     optionalColumn("blocked"),
-    { key: "dead", show: dead },
+    { key: "dead", title: "Died in total", show: dead },
     "lag_seconds",
     "consumers",
     { key: "publish_per_second", title: "In/s", isRelevant: isMeasured },
@@ -87,7 +89,7 @@ function createAction() {
     fields: [
       { name: "group", label: "Share group", required: true },
       { name: "topic", label: "Topic", required: true },
-      { name: "from", label: "Start at", value: "beginning", placeholder: POSITION_HINT },
+      { name: "from", label: "Start at", value: "beginning", placeholder: POSITION_HINT, help: TIME_HELP },
       { ...FILTER_FIELD, title: null, help: "The broker evaluates the filter, so its names are headers, not JSON fields." },
       { name: "limit", label: "Delivery limit", type: "number", min: 1, placeholder: "broker default" },
       { name: "backoff", label: "Delays before retries", placeholder: "1s,10s,1m,5m; or none, or rocketmq" },
@@ -105,6 +107,7 @@ function createAction() {
       command(
         "queue create",
         [form.group],
+        "--new",
         option("--topic", form.topic),
         option("--from", form.from),
         option("--filter", form.filter.trim()),
@@ -126,10 +129,11 @@ function partitionsAndMembers() {
     "in_flight",
     "in_backoff",
     "blocked",
-    "dead",
+    { key: "dead", title: "Died in total" },
     "lag_seconds",
   ];
-  const partitions = table("Partitions", columns, { narrow: ["partition", "ready", "in_flight"] });
+  const estimate = h("small", { hidden: true }, "Ready is an upper bound, which includes transaction markers and filtered records.");
+  const partitions = table("Partitions", columns, { tools: [estimate], narrow: ["partition", "ready", "in_flight"] });
   const members = table("Members", ["member", "client_id", "host", "topics", "partitions"], {
     empty: "No consumer is connected.",
     narrow: ["client_id", "host"],
@@ -138,6 +142,7 @@ function partitionsAndMembers() {
   function refresh(_, description) {
     backlog.show(description.history);
     partitions.show(description.partitions);
+    estimate.hidden = !description.partitions.some((row) => row.ready > COUNTED_OFFSETS_MAX);
     members.show(description.members);
   }
   return { parts: [backlog, partitions, members], refresh };
@@ -174,7 +179,7 @@ function queue(group, requestedTab) {
     h("a", { href: route("queues", group, name), "aria-current": name === chosen && "page" }, title),
   );
   const [summary, problems, tab] = [tiles(), problemsPanel(), createTab(group)];
-  async function refresh(read) {
+  async function refresh(read, isPaused) {
     const describe = (...options) => read(command("queue describe", [group], "--protocol", ...options));
     const [description] = await describe("kafka", "--history").catch(async (error) => {
       // A trace reports RocketMQ's POP consumers as a share group, but their page is that of their consumer group.
@@ -187,21 +192,25 @@ function queue(group, requestedTab) {
       Ready: total("ready"),
       "In flight": total("in_flight"),
       "In backoff": total("in_backoff"),
-      Dead: [total("dead"), waiting > 0 && h("small", { class: "warning" }, ` + ${count(waiting)} waiting`)],
+      "Died in total": [total("dead"), waiting > 0 && h("small", { class: "warning" }, ` + ${count(waiting)} waiting`)],
       "Time lag": seconds(description.lag_seconds),
       Consumers: count(description.members.length),
+      ...protectionTile(description),
     });
+    protection.show(description.protected);
     problems.show(description.problems);
-    await tab.refresh(read, description);
+    if (!isPaused) await tab.refresh(read, description);
   }
   const remove = action("Delete", `Delete ${group}`, {
     warning: "The group's delivery state and settings are deleted permanently. The records stay in their topics.",
+    count: true,
     args: () => command("group delete", [group]),
     redirect: route("queues"),
   });
+  const protection = protectionTools(group, (verb) => command(`queue ${verb}`, [group], "--protocol", "kafka"), [remove]);
   return {
     title: group,
-    tools: [remove],
+    tools: [...protection.buttons, remove],
     parts: [summary, problems, h("nav", { "aria-label": "Queue tabs" }, links), ...tab.parts],
     refresh,
     isPaused: tab.isPaused,

@@ -14,6 +14,9 @@ const UNITS = {
 /** The settings that have such a suffix but hold a list. */
 const LISTS = ["share.redelivery.backoff.ms"];
 
+/** The settings whose change can delete stored records. */
+const DELETING = /^(log\.)?(retention\.|cleanup\.policy|message\.ttl\.ms|remote\.storage\.enable)/;
+
 const unitsOf = (setting) =>
   LISTS.includes(setting) ? undefined : UNITS[setting.match(/\.(ms|bytes)(\.max|\.min)?$/)?.[1]];
 
@@ -76,15 +79,22 @@ export function settingsPanel(scopeArgs, scope) {
     return [{ ...field, help: description }];
   }
   const valueOf = (form, setting) => (unitsOf(setting) ? quantityValue(form, "value", setting) : form.value);
-  const actions = ({ setting, changeable, from }) => [
-    changeable &&
-      action("Change", `Change ${setting}`, {
-        fields: () => fields(setting),
-        args: (form) => command("config set", [`${setting}=${valueOf(form, setting)}`], scopeArgs),
-      }),
-    from === scope &&
-      action("Unset", `Unset ${setting}`, { args: () => command("config unset", [setting], scopeArgs) }),
-  ];
+  function actions({ setting, changeable, from }) {
+    const count = DELETING.test(setting);
+    return [
+      changeable &&
+        action("Change", `Change ${setting}`, {
+          fields: () => fields(setting),
+          count,
+          args: (form) => command("config set", [`${setting}=${valueOf(form, setting)}`], scopeArgs, option("--yes", count)),
+        }),
+      from === scope &&
+        action("Unset", `Unset ${setting}`, {
+          count,
+          args: () => command("config unset", [setting], scopeArgs, option("--yes", count)),
+        }),
+    ];
+  }
   const columns = [
     { key: "setting", show: (row) => h("div", { class: "described" }, row.setting, h("small", {}, row.description)) },
     { key: "value", show: (row) => h("span", { title: row.value }, readable(row)) },
@@ -101,3 +111,31 @@ export function settingsPanel(scopeArgs, scope) {
 }
 
 export const settings = () => ({ title: "Settings", ...settingsPanel([], "cluster") });
+
+/**
+ * Returns the buttons that protect a topic or queue and lift that. `words(verb)` builds their command. `show(isProtected)`
+ * displays the button that applies, and disables the `guarded` actions while the broker would reject them.
+ * @param {string} name
+ * @param {(verb: string) => string[]} words
+ * @param {HTMLButtonElement[]} guarded
+ */
+export function protectionTools(name, words, guarded) {
+  const protect = action("Protect", `Protect ${name}`, {
+    details: h("p", {}, "No client can then delete, trim or purge it, or shorten its retention. The current retention still applies."),
+    args: () => words("protect"),
+  });
+  const unprotect = action("Unprotect", `Unprotect ${name}`, {
+    details: h("p", {}, "Anyone with the permission can then delete, trim or purge it."),
+    args: () => words("unprotect"),
+  });
+  protect.hidden = unprotect.hidden = true;
+  /** @param {boolean | null | undefined} isProtected Missing if it is unknown or does not apply. */
+  function show(isProtected) {
+    [protect.hidden, unprotect.hidden] = [isProtected !== false, !isProtected];
+    for (const button of guarded) [button.disabled, button.title] = [Boolean(isProtected), isProtected ? `${name} is protected` : ""];
+  }
+  return { buttons: [protect, unprotect], show };
+}
+
+/** @param {{protected?: boolean | null}} description */
+export const protectionTile = (description) => description.protected && { Deletion: "Protected" };

@@ -41,6 +41,8 @@ async function describeDependents(name) {
 export const deleteTopic = (name) =>
   action("Delete", `Delete ${name}`, {
     warning: "The topic and all records that it stores are deleted permanently.",
+    // The details already name the dependents, of which the command warns.
+    count: { describe: ([{ message }]) => `${message.replace(/^would/, "This will")}.` },
     prepare: () => describeDependents(name),
     args: (form) => command("topic delete", [name], option("--force", form.force)),
     redirect: route("topics"),

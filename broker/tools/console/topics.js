@@ -4,11 +4,11 @@ import { action } from "./action.js";
 import { POSITION_HINT, command, option, optionPerLine } from "./call.js";
 import { records } from "./records.js";
 import { asyncNote, asyncTiles, flowButton } from "./resources.js";
-import { quantityField, quantityValue, settingsPanel } from "./settings.js";
+import { protectionTile, protectionTools, quantityField, quantityValue, settingsPanel } from "./settings.js";
 import { leaderShards, shards } from "./shards.js";
 import { halfMessages, timers } from "./timers.js";
 import { deleteTopic, usage } from "./topic-usage.js";
-import { RATE_COLUMNS, route, count, h, link, size, sum, table, tiles, statusLabel } from "./view.js";
+import { TARGET_TIME_COLUMNS, TIME_HELP, RATE_COLUMNS, route, count, h, link, size, columnTotal, table, tiles, statusLabel } from "./view.js";
 
 /** Number of topics whose offsets and sizes are loaded until the user asks for more. */
 const INITIAL_TOPICS_MAX = 500;
@@ -154,14 +154,15 @@ function topic(name, requestedTab) {
   const hiddenRecordLinks = links.filter((node) => ["Timers", "Half messages"].includes(node.textContent));
   for (const node of hiddenRecordLinks) node.hidden = !node.ariaCurrent;
   const [summary, tab, writeTools] = [tiles(), tabs[chosen](name), recordTools(name)];
+  const [remove, trim] = [deleteTopic(name), writeTools.find((node) => node.textContent === "Trim")];
+  const protection = protectionTools(name, (verb) => command(`topic ${verb}`, [name]), [trim, remove]);
   const shardsLink = links.find((node) => node.textContent === "Shards");
   const usageLink = h("a", { href: usageRoute(name), hidden: true });
-  async function refresh(read) {
+  async function refresh(read, isPaused) {
     // Finding the readers searches all groups and connections, so only their own tab repeats it.
     const skipsUsage = !usageLink.hidden && tabs[chosen] !== usage;
     const [topic] = await read(command("topic describe", [name], option("--no-usage", skipsUsage)));
-    const total = (key) =>
-      topic.partitions.some((row) => row[key] == null) ? null : sum(topic.partitions, (row) => row[key]);
+    const total = (key) => columnTotal(topic.partitions, key);
     const rate = (key) => (total(key) == null ? "–" : `${size(total(key))}/s`);
     const contents = topic.view_of
       ? { "View of": link("topics", topic.view_of), Filter: h("small", {}, topic.filter ?? "–") }
@@ -173,10 +174,12 @@ function topic(name, requestedTab) {
             Durability: "Memory only",
           }),
           ...asyncTiles(topic),
+          ...protectionTile(topic),
           In: rate("in_byte_rate"),
           Out: rate("out_byte_rate"),
         };
     for (const node of [...writeTools, shardsLink]) node.hidden = Boolean(topic.view_of);
+    protection.show(topic.view_of ? null : topic.protected);
     // The features are unknown without the right to describe the settings. Records stay pending after
     // delay.enable=false, so any value of that setting counts.
     const mayDelay = !topic.features || topic.settings.some((row) => row.setting === "delay.enable");
@@ -190,11 +193,11 @@ function topic(name, requestedTab) {
       Partitions: count(topic.partitions.length),
       Replicas: count(topic.partitions[0].replicas.length),
     });
-    await tab.refresh(read, topic);
+    if (!isPaused) await tab.refresh(read, topic);
   }
   return {
     title: name,
-    tools: [flowButton("topic", "", name), ...writeTools, deleteTopic(name)],
+    tools: [flowButton("topic", "", name), ...writeTools, ...protection.buttons, remove],
     parts: [summary, h("div", { class: "bar tabs" }, h("nav", { "aria-label": "Topic tabs" }, links), usageLink), ...tab.parts],
     refresh,
     isPaused: tab.isPaused,
@@ -212,7 +215,7 @@ function recordTools(name) {
         { name: "headers", label: "Headers (one per line)", lines: 2, placeholder: "name=value" },
         { name: "tag", label: "Tag", placeholder: "none" },
         { name: "message_id", label: "Message ID", placeholder: "none" },
-        { name: "delay", label: "Deliver after or at", placeholder: "at once, or 30s, 2h, 2026-01-31T08:30 (UTC)" },
+        { name: "delay", label: "Deliver after or at", placeholder: "at once, or 30s, 2h, 2026-01-31T08:30 (UTC)", help: TIME_HELP },
         partition("by key"),
         { name: "tombstone", label: "Send an empty value as a tombstone", type: "checkbox" },
       ],
@@ -221,6 +224,7 @@ function recordTools(name) {
           "produce",
           [name],
           "--whole",
+          "--no-create",
           option("--key", form.key),
           optionPerLine("--header", form.headers),
           option("--tag", form.tag),
@@ -241,7 +245,7 @@ function recordTools(name) {
     action("Trim", `Trim ${name}`, {
       warning: "The records are deleted permanently. Pending delayed records and half messages among them are never delivered.",
       fields: [
-        { name: "before", label: "Delete records before", placeholder: POSITION_HINT, required: true },
+        { name: "before", label: "Delete records before", placeholder: POSITION_HINT, help: TIME_HELP, required: true },
         partition("all"),
       ],
       args: (form, previewRows) =>
@@ -260,7 +264,7 @@ function recordTools(name) {
               option("--partition", form.partition),
               "--dry-run",
             ),
-      preview: ["partition", "start", "new_start", "records_deleted"],
+      preview: ["partition", "start", "new_start", "records_deleted", ...TARGET_TIME_COLUMNS],
     }),
   ];
 }

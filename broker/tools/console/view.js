@@ -46,6 +46,8 @@ function fill(node, attributes = {}, ...children) {
 
 export const count = (number) => (number == null ? "–" : numberFormat.format(number));
 export const sum = (rows, select) => rows.reduce((total, row) => total + (select(row) ?? 0), 0);
+/** Adds up a column. The result is null if any of its values is unknown. */
+export const columnTotal = (rows, key) => (rows.some((row) => row[key] == null) ? null : sum(rows, (row) => row[key]));
 export const route = (...parts) => "#/" + parts.map(encodeURIComponent).join("/");
 export const link = (page, name) => h("a", { href: route(page, name), title: name }, name);
 export const statusLabel = (isGood, text) => h("span", { class: isGood ? "good" : "bad" }, text);
@@ -53,6 +55,17 @@ export const warningCount = (number) => h("span", { class: number > 0 && "warnin
 
 /** Returns a column that is shown only while some row has a value other than zero in it. */
 export const optionalColumn = (key, rest) => ({ key, isRelevant: Boolean, ...rest });
+
+/** The columns of a preview for the time that was entered, as the broker has understood it. */
+export const TARGET_TIME_COLUMNS = [
+  optionalColumn("time", { title: "Time (UTC)", show: ({ time }) => time?.slice(0, 19).replace("T", " ") }),
+  optionalColumn("time", {
+    title: "Your local time",
+    show: ({ time }) => time && new Date(time).toLocaleString([], { dateStyle: "medium", timeStyle: "long" }),
+  }),
+];
+/** The help of a field that accepts a time. */
+export const TIME_HELP = "A date or time is in UTC, unless it has an offset as in 2026-01-31T08:30-05:00.";
 
 export const internalTopicsNote = () => h("small", {}, "Counts include internal topics.");
 
@@ -87,6 +100,11 @@ export function patch(parent, children) {
     if (!old) parent.append(child);
     else if (child.matches("tr, .entry")) patch(old, [...child.children]);
     else if (!old.isEqualNode(child)) old.replaceWith(child);
+    else {
+      // Buttons that look the same can act on different objects, such as rules in two virtual hosts.
+      const [kept, fresh] = [old, child].map((node) => [node, ...node.querySelectorAll("button")]);
+      kept.forEach((node, position) => (node.onclick = fresh[position].onclick));
+    }
   });
   while (parent.children.length > children.length) parent.lastChild.remove();
 }
@@ -209,18 +227,14 @@ export function table(title, columns, { empty = "No entries.", tools = [], onfil
     h("table", {}, h("thead", {}, h("tr", {}, headers)), body),
   );
 
-  function draw() {
+  function matchingRows() {
     const query = filter.value.toLowerCase();
-    const matching = rows.filter(
-      (row) =>
-        isRemote ||
-        !query ||
-        columns.some(({ key }) =>
-          String(row[key] ?? "")
-            .toLowerCase()
-            .includes(query),
-        ),
-    );
+    const matches = (row) => columns.some(({ key }) => String(row[key] ?? "").toLowerCase().includes(query));
+    return rows.filter((row) => isRemote || !query || matches(row));
+  }
+
+  function draw() {
+    const [query, matching] = [filter.value, matchingRows()];
     if (sortKey && !isRemote)
       matching.sort(
         ({ [sortKey]: a }, { [sortKey]: b }) =>
@@ -275,6 +289,7 @@ export function table(title, columns, { empty = "No entries.", tools = [], onfil
     draw();
   };
   node.reset = () => ([filter.value, page] = ["", 0]);
+  node.matchingRows = matchingRows;
   node.query = () => ({ text: filter.value, page, pageSize: PAGE_SIZE, sortKey, isDescending: direction < 0 });
   return node;
 }

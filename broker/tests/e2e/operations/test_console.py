@@ -39,6 +39,9 @@ expect.set_options(timeout=30_000)
 
 
 class ConsoleTestCase(BrokerTestCase):
+    #: The start of the browser's error messages that a test causes on purpose.
+    expected_errors: tuple[str, ...] = ()
+
     def open_console(self, node, address=None):
         driver, errors = sync_playwright().start(), []
         self.addCleanup(driver.stop)
@@ -47,7 +50,7 @@ class ConsoleTestCase(BrokerTestCase):
         self.page = browser.new_page(viewport={"width": 1280, "height": 860})
         self.page.on("pageerror", lambda error: errors.append(error))
         self.page.on("console", lambda line: line.type == "error" and errors.append(line.text))
-        self.addCleanup(lambda: self.assertEqual(errors, []))
+        self.addCleanup(lambda: self.assertEqual([it for it in errors if not str(it).startswith(self.expected_errors)], []))
         self.page.goto(f"http://{address or node.admin_address}/")
         self.page.evaluate(AXE)
 
@@ -389,7 +392,7 @@ class Console(ConsoleTestCase):
         expect(self.page.get_by_role("dialog")).to_contain_text("Reason: Offset delivery count exceeded")
         self.check_accessibility("dead-letter")
         self.press("Close")
-        self.run_action("Redrive offset 59", "Redrove 1 record.")
+        self.run_action("Redrive offset 59", "Redrove 1 record to orders.")
         expect(rows.first).to_contain_text("Redriven")
         self.press("Older")
         expect(rows).to_have_count(10)
@@ -407,6 +410,8 @@ class Console(ConsoleTestCase):
         self.check_accessibility("redrive-progress")
         with self.page.expect_response(lambda response: '"redrive"' in (response.request.post_data or "")):
             self.press("Stop")
+        expect(self.page.get_by_role("dialog")).to_contain_text("Stopped.")
+        self.press("Close")
         stopped_at = len(values())
         self.page.wait_for_timeout(3000)
         self.assertEqual((len(values()), stopped_at < 60), (stopped_at, True))
@@ -428,7 +433,7 @@ class Console(ConsoleTestCase):
         self.assert_shows("Searched 9 of 9 records and found 3.")
         self.page.locator("[name=filter]").fill("amount >")
         self.press("Search")
-        self.assert_shows("invalid --filter at position 9")
+        self.assert_shows("invalid “Filter expression” at position 9")
 
         self.navigate("queues")
         self.run_action("Create", group="billing", topic="orders", filter="amount > 5", dead_letter_topic="dlq.orders")
@@ -448,7 +453,7 @@ class Console(ConsoleTestCase):
         settle(node, MARKUP, "orders", 2)
         self.navigate("groups")
         self.page.get_by_role("link", name=MARKUP).click()
-        self.assert_tile("Dead", "2")
+        self.assert_tile("Died in total", "2")
         self.page.get_by_role("link", name="Dead letters").click()
         self.assert_shows("2 records can be delivered again")
         self.check_accessibility("queue-revivable")
@@ -461,7 +466,7 @@ class Console(ConsoleTestCase):
         self.run_action("Change errors.deadletterqueue.topic.name", value="dlq.missing")
         settle(node, MARKUP, "orders", 2)
         expect(self.page.locator(".problems")).to_contain_text("dlq.missing does not exist")
-        self.assert_tile("Dead", "0 + 2 waiting")
+        self.assert_tile("Died in total", "0 + 2 waiting")
         self.page.get_by_role("link", name="Partitions").click()
         self.assert_shows("No consumer is connected")
         self.check_accessibility("queue-problems")
