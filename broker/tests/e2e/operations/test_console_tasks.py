@@ -8,11 +8,10 @@ import time
 from confluent_kafka import Consumer, Producer
 from playwright.sync_api import expect
 
-from testkit.cluster import Cluster
 from testkit.environment import CACHE
 from testkit.security import SECRET, eventually, run_cli, write_file
 
-from helpers import cli_json, cli_json_lines, settle
+from helpers import await_ready, cli_json, cli_json_lines, settle
 from test_console import MARKUP, WITH_ACLS, ConsoleTestCase
 from test_console_amqp import MessagingConsoleTestCase, amqp_route
 
@@ -280,21 +279,20 @@ class Forms(TaskTestCase):
             self.run_action("Create", reason, user=name)
             user = {"name": name, "password_hash": "A" * 48, "hashing_algorithm": "rabbit_password_hashing_sha256"}
             cli_json_lines(self.node, "amqp definitions import", json.dumps({"users": [user | {"tags": []}]}))
-            for words in (("password", name), ("delete", name, "--yes")):
+            for words in (("password", name), ("delete", name)):
                 code, output = self.cli("user", *words)
                 self.assertEqual(code, 0, output)
 
 
 class ThreeNodes(ConsoleTestCase):
     def test_warning_names_a_topic_of_the_user(self):
-        cluster = Cluster(3, secure=False, protocols=())
-        self.addCleanup(cluster.destroy)
-        cluster.start()
-        cluster.cli("topic", "create", "orders", "-p", 1, "--replicas", 3)
-        cluster.cli("group", "reset", "billing", "--force", "-t", "orders", "--to", 0, "-y")
-        self.open_console(cluster.nodes[0])
-        cluster.nodes[2].stop()
-        expect(self.page.locator(".health li", has_text="under-replicated")).to_contain_text("(orders-0, ...)")
+        nodes = self.spawn_cluster({"cores": 1, "console.listener.name": "PLAINTEXT"}, {})
+        await_ready(nodes)
+        cli_json_lines(nodes[0], "topic create orders -p 1 --replicas 3")
+        cli_json_lines(nodes[0], "group reset billing --force -t orders --to 0 -y")
+        self.open_console(nodes[0])
+        nodes[2].broker.stop()
+        self.assert_shows("partitions (orders-0, ...)")
 
 
 class FewRights(ConsoleTestCase):
