@@ -171,7 +171,9 @@ fn messages_are_deleted_only_on_request_and_never_if_protected() {
     assert_eq!(cli.ok("backup export"), export);
     // The topic gets its own retention before the default shrinks.
     let exempt = shorter_default.replace("{name: plain}", "{name: plain, configs: {retention.ms: 7d}}");
-    expect(cli, &exempt.replace("3d", "4d"), "--diff", 1, "the cluster differs");
+    let output = expect(cli, &exempt, "--diff", 1, "+ broker_config log.retention.ms");
+    assert!(output.starts_with("~ topic plain") && !output.contains("retains less"), "{output}");
+    expect(cli, &KEPT.replace("3d", "4d"), "--diff", 1, "the cluster differs");
 
     let protected =
         KEPT.replace("3d", "3d, deletion.protection: true").replace("mail}", "mail, protected: true}");
@@ -191,6 +193,25 @@ fn messages_are_deleted_only_on_request_and_never_if_protected() {
     cli.ok("amqp bind amq.direct mail --key a");
     expect(cli, " []", all, 0, "6 deleted");
     cli.ok("topic describe __consumer_offsets");
+}
+
+#[test]
+fn any_name_survives_both_formats() {
+    let (broker, dir) = (Broker::start(), tempfile::tempdir().unwrap());
+    let cli = broker.cli();
+    // Other programs write surrogate pairs, and the first format has unprintable characters without escapes.
+    let queue =
+        "\"vhost\":\"/\",\"kind\":\"classic\",\"durable\":true,\"auto_delete\":false,\"arguments\":\"\"";
+    let name = "\\ud83d\\ude00 \u{7f}\u{85}\u{2028}\u{feff} #: \\\"";
+    let old =
+        format!(r#"{{"corelane_definitions":1,"definitions":[{{"queue":{{"name":"{name}",{queue}}}}}]}}"#);
+    cli.ok_with_input("backup import -", &old);
+    for file in ["all.json", "all.yaml"].map(|name| dir.path().join(name).display().to_string()) {
+        cli.ok(&format!("backup export {file}"));
+        assert_eq!(cli.json(&format!("apply {file} --prune --diff"))["unchanged"], 1);
+    }
+    let export: serde_json::Value = serde_json::from_str(&cli.ok("backup export")).unwrap();
+    assert_eq!(export["definitions"][0]["queue"]["name"], "\u{1f600} \u{7f}\u{85}\u{2028}\u{feff} #: \"");
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use broker_controller::ControlClient;
-use broker_controller::command::{CommandContext, Decision, Mode};
+use broker_controller::command::{CommandContext, CommandError, Decision, Mode};
 use broker_messaging::temporary::Snapshot;
 use broker_metadata::access::forwards::ForwardState;
 use broker_metadata::image::MetadataImage;
@@ -88,7 +88,11 @@ async fn execute(control: &ControlClient, steps: Vec<Arc<Step>>) -> Reply<Applie
 /// The steps that can delete messages come last, so that a limit which the file lifts elsewhere never holds in between.
 /// A step that fails is tried again after the others, which may make room for it.
 async fn rehearse(caller: &Caller, control: &ControlClient, mut pending: Vec<Arc<Step>>) -> Reply<Applied> {
-    let initial = caller.propose(Decide::new(|context| Ok(unrecorded(context.image.clone())))).await?;
+    let initial = caller.propose(Decide::new(|context| Ok(unrecorded(context.image.clone())))).await;
+    // The usual message would say that a change may still take effect.
+    let initial = initial.map_err(|error| {
+        CommandError::new(error.code, "The cluster accepts no changes at the moment. See `corelane status`.")
+    })?;
     let (scratch, mut applied) = (Arc::new(Mutex::new(initial.clone())), Applied::default());
     for (allows_losses, is_last) in [(false, false), (true, false), (true, true)] {
         if pending.is_empty() {

@@ -117,7 +117,9 @@ impl Definition {
     }
 
     pub(super) fn key(&self) -> Key {
-        (self.rank, self.identity().iter().map(|name| self.field(name).to_string()).collect())
+        // A DENY is created before the rights that it narrows, and deleted after them.
+        let rank = if self.field("permission") == "Deny" { 0 } else { self.rank };
+        (rank, self.identity().iter().map(|name| self.field(name).to_string()).collect())
     }
 
     /// Returns the keys of the definitions whose deletion would delete this one too.

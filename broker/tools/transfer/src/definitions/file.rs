@@ -70,7 +70,7 @@ pub(super) fn render(definitions: &[Definition], is_yaml: bool) -> String {
         let members: Vec<_> = fields.iter().map(|(name, value)| format!("\"{name}\":{value}")).collect();
         format!("{{\"{kind}\":{{{}}}}}", members.join(","))
     });
-    let entries: Vec<_> = entries.collect();
+    let entries: Vec<_> = entries.map(|entry| yaml::escape_unprintable(&entry)).collect();
     if !is_yaml {
         return format!("{{\"{FORMAT_KEY}\":{FORMAT},\"definitions\":[\n{}\n]}}\n", entries.join(",\n"));
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use regex::{Captures, Regex};
 use saphyr_parser::{Event, Parser, ScalarStyle, StrInput};
 use serde_json::Value;
 use wire_text::Text;
@@ -54,7 +55,38 @@ impl Node {
 
 /// Parses a text that has one document.
 pub(super) fn parse(text: &Text<'_>) -> Result<Node, Problem> {
-    let mut reader = Reader { text, parser: Parser::new_from_str(text.unchecked()), line: 1 };
+    parse_as_yaml(text, text.unchecked()).or_else(|problem| {
+        // The strings of JSON can have surrogate pairs and unprintable characters, which YAML forbids.
+        let is_json = serde_json::from_str::<Value>(text.unchecked()).is_ok();
+        let Some(strings) = Regex::new(r#""([^"\\]|\\.)*""#).ok().filter(|_| is_json) else {
+            return Err(problem);
+        };
+        let respelled = strings.replace_all(text.unchecked(), |found: &Captures<'_>| {
+            serde_json::from_str::<Value>(&found[0]).unwrap_or_default().to_string()
+        });
+        parse_as_yaml(text, &escape_unprintable(&respelled))
+    })
+}
+
+/// Escapes the characters that JSON allows in its strings, but that a reader of YAML may reject or take for a line break.
+pub(super) fn escape_unprintable(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for each in text.chars() {
+        if matches!(
+            each,
+            '\u{7f}'..='\u{9f}' | '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}'
+        ) {
+            // Writing to a `String` cannot fail.
+            let _ = write!(escaped, "\\u{:04x}", u32::from(each));
+        } else {
+            escaped.push(each);
+        }
+    }
+    escaped
+}
+
+fn parse_as_yaml(text: &Text<'_>, source: &str) -> Result<Node, Problem> {
+    let mut reader = Reader { text, parser: Parser::new_from_str(source), line: 1 };
     let root = reader.node(0)?.ok_or_else(|| reader.problem("the file is empty"))?;
     match reader.node(0)? {
         Some(Node { content: Content::Null, .. }) if reader.node(0)?.is_none() => Ok(root),
@@ -70,7 +102,10 @@ pub(super) fn write_member(out: &mut String, indent: usize, key: &str, value: &V
     let _ = match value {
         Value::Object(members) if !members.is_empty() => {
             out.push('\n');
-            return members.iter().for_each(|(key, value)| write_member(out, indent + 2, key, value));
+            for (key, value) in members {
+                write_member(out, indent + 2, key, value);
+            }
+            Ok(())
         }
         Value::String(text) => writeln!(out, " {}", scalar(text)),
         other => writeln!(out, " {other}"),
