@@ -247,9 +247,9 @@ pub async fn protect_queue(
         let subject = Subject::queue(&queue.vhost, name);
         return Err(precondition_failed(format!("{subject} is temporary, so it cannot be protected")));
     }
-    commit(messaging, Some(&client.user), &queue.vhost, VhostChange::Protect(queue.id, is_protected))
-        .await
-        .map(drop)
+    commit(messaging, Some(&client.user), &queue.vhost, VhostChange::Protect(queue.id, is_protected)).await?;
+    audit_queue(client, if is_protected { "protected" } else { "unprotected" }, &queue);
+    Ok(())
 }
 
 /// Serves `queue.bind` and `exchange.bind`.

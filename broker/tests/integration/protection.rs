@@ -3,7 +3,11 @@
 
 use rdkafka::error::RDKafkaErrorCode::PolicyViolation;
 use testkit::admin::Admin;
+use testkit::client::Client;
 use testkit::{Broker, Cli, eventually};
+use wire::kafka::ErrorCode;
+use wire::kafka::delete_groups::DeleteGroupsRequest;
+use wire::kafka::management::ManagementRequest;
 
 const SETTINGS: [&str; 2] =
     ["offsets.topic.num.partitions=1", "share.coordinator.state.topic.num.partitions=1"];
@@ -65,6 +69,10 @@ fn protected_share_group_keeps_its_backlog() {
             "topic delete jobs -y",
         ],
     );
+    assert_protected(&cli, &["group reset workers --to-latest --topic jobs -y"]);
+    let request = DeleteGroupsRequest { groups_names: vec!["workers".into()] };
+    let response = Client::connect(broker.bootstrap()).call(2, &request);
+    assert_eq!(response.results[0].error_code, ErrorCode::PolicyViolation.code());
     assert_eq!(cli.ok("consume jobs --share-group workers --count 1"), "a\n");
     cli.ok("group reset workers --to-earliest --topic jobs -y");
     assert_eq!(cli.json("queue describe workers")["ready"], 2);
@@ -100,6 +108,12 @@ fn protected_amqp_queue_outlives_every_kind_of_deletion() {
             "amqp policy set short . max-length=0 --vhost shop -y",
         ],
     );
+    for path in ["%2F/audit", "%2F/audit/contents", "shop/mail", "shop/mail/contents"] {
+        let (method, path) = ("DELETE".into(), format!("/api/queues/{path}").into());
+        let request = ManagementRequest { method, path, body: bytes::Bytes::new() };
+        let response = Client::connect(broker.bootstrap()).call(0, &request);
+        assert!(String::from_utf8_lossy(&response.body).contains("is protected"), "{request:?}");
+    }
     cli.ok("amqp policy set idle . expires=1 --vhost shop -y");
     eventually("the unprotected queue expires", || !cli.ok("queue list").contains("twin"));
     broker.stop();

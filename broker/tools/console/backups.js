@@ -48,7 +48,6 @@ export function backups() {
     "started",
     { title: "Progress", show: (row) => `${size(row.done_bytes)} of ${size(row.total_bytes)}` },
     "error",
-    { key: "notes", show: (row) => row.notes?.map((note) => h("div", {}, note)) ?? "" },
     { title: "Actions", show: cancel },
   ]);
   const cluster = { key: "cluster", show: (row) => (row.own ? "This cluster" : row.cluster) };
@@ -58,11 +57,13 @@ export function backups() {
     empty: "No backups. Cluster backups are stored at remote.log.storage.url.",
   });
   const time = (text, fallback) => (text ? `${text.slice(0, 19).replace("T", " ")} UTC` : fallback);
+  const notes = table("Notes of restores", ["number", "note"]);
+  notes.hidden = true;
   let listedAfter;
   return {
     title: "Backups",
     tools: [create],
-    parts: [summary, list, operations],
+    parts: [summary, list, operations, notes],
     async refresh(read) {
       const [status] = await read(["backup", "status"]);
       summary.show({
@@ -72,6 +73,9 @@ export function backups() {
         "Scheduled backups to keep": String(status.keep),
       });
       operations.show(status.operations);
+      const noted = status.operations.flatMap(({ number, notes = [] }) => notes.map((note) => ({ number, note })));
+      notes.show(noted);
+      notes.hidden = !noted.length;
       // Object stores charge for requests, so the backups are listed again only after an operation has advanced.
       const latest = `${status.operations[0]?.number} ${status.operations[0]?.state}`;
       if (latest !== listedAfter) list.show(status.url ? (await read(["backup", "list"]))[0] : []);

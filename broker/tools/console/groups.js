@@ -4,6 +4,7 @@ import { action } from "./action.js";
 import { backlogChart } from "./attention.js";
 import { POSITION_HINT, command, option, runCommand } from "./call.js";
 import { PREVIEW_BYTES_MAX, formatField, onwardRoute } from "./records.js";
+import { protectionTile, protectionTools } from "./settings.js";
 import { TARGET_TIME_COLUMNS, TIME_HELP, count, duration, h, link, route, seconds, table, tiles } from "./view.js";
 
 const LAG_COLUMNS = [{ key: "lag", bar: true }, "lag_seconds"];
@@ -22,8 +23,9 @@ export function groups(id) {
 }
 
 /** Returns the link to the first record that a group has not finished in a partition, and the action that skips it. */
-function nextRecord(id, { topic, partition, position, lag }) {
-  if (!(lag > 0) || position == null) return "";
+function nextRecord(id, { topic, partition, position, lag, in_flight }) {
+  // POP consumers, which have records in flight, do not read in order.
+  if (!(lag > 0) || position == null || in_flight !== undefined) return "";
   const resetTo = (offset) => () => command("group reset", [id], option("--to", `${topic}/${partition}=${offset}`), "--yes");
   const skip = action("Skip", `Skip offset ${position} of ${topic}-${partition}`, {
     warning: "The group never receives this record. Stop its consumers first.",
@@ -88,6 +90,8 @@ function group(id) {
       redirect: route("groups"),
     }),
   ];
+  const protection = protectionTools(id, (verb) => command(`queue ${verb}`, [id], "--protocol", "rocketmq"), [...tools]);
+  tools.unshift(...protection.buttons);
   async function refresh(read) {
     const [description] = await read(command("group describe", [id], "--history"));
     if (description.protocol === "share") return location.replace(route("queues", id));
@@ -98,8 +102,10 @@ function group(id) {
       "Last commit": description.since_commit_ms == null ? "–" : `${duration(description.since_commit_ms)} ago`,
       Members: count(description.members.length),
       Protocol: description.protocol,
+      ...protectionTile(description),
     });
-    lag.show(description.history);
+    protection.show(description.protected);
+    lag.show(description.history, description.lag !== null);
     partitions.show(description.partitions);
     const poppedRows = description.partitions.filter((row) => "in_flight" in row);
     popped.show(poppedRows);

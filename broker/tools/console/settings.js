@@ -1,7 +1,7 @@
 // The settings table of a topic, a group or the cluster, and the form fields for durations and sizes.
 
 import { action } from "./action.js";
-import { command } from "./call.js";
+import { command, option } from "./call.js";
 import { h, table } from "./view.js";
 
 const LONG_MAX = "9223372036854775807";
@@ -138,4 +138,4 @@ export function protectionTools(name, words, guarded) {
 }
 
 /** @param {{protected?: boolean | null}} description */
-export const protectionTile = (description) => description.protected && { Deletion: "Protected" };
+export const protectionTile = (description) => description.protected && { Protected: "Yes" };

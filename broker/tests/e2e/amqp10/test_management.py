@@ -52,7 +52,7 @@ class ManagementLinks(Amqp10Test):
         self.send(self.queue, b"a")
         self.api("PUT", f"queues/%2F/{quote(self.name)}/protection")
         for path in self.queue, f"{self.queue}/messages":
-            self.assertIn("is protected", self.expect(409, "DELETE", path))
+            self.assertIn("is protected", self.expect(400, "DELETE", path))
         for request in self.channel().queue_delete, self.channel().queue_purge:
             self.assertRaisesRegex(pika.exceptions.ChannelClosedByBroker, "406.*is protected", request, self.name)
         self.api("DELETE", f"queues/%2F/{quote(self.name)}/protection")

@@ -75,7 +75,10 @@ class Topics(RocketMqTest):
             (RESET_OFFSET, {"topic": topic, "group": self.group, "timestamp": -1, "isForce": True}),
         ]:
             self.assertIn("protected", client.call(code, **fields).remark)
-        self.assertIn("protected", self.broker.cli("queue", "purge", self.group, "--yes", check=False))
+        kafka = confluent_kafka.Consumer(self.broker.kafka_config() | {"group.id": self.group})
+        self.addCleanup(kafka.close)
+        with self.assertRaisesRegex(confluent_kafka.KafkaException, "POLICY_VIOLATION"):
+            kafka.commit(offsets=[confluent_kafka.TopicPartition(topic, 0, 2)], asynchronous=False)
         self.assertEqual(client.query_offset(self.group, topic)["offset"], 0)
 
     def test_pending_timer_is_not_lag(self):

@@ -127,7 +127,8 @@ fn group_in_use_is_moved_only_on_request() {
         .args(["consume", "other", "--group", "billing", "-s", &cluster.bootstrap()])
         .stdout(Stdio::null());
     let member = KillOnDrop(command.spawn().unwrap());
-    let has_member = || cli.json("group describe billing")["members"].get(0).is_some();
+    // Until the consumer has joined, the group may be gone with its only topic.
+    let has_member = || cli.attempt("group describe billing --json").is_ok_and(|it| it.contains("client_id"));
     eventually("the consumer joins", has_member);
 
     assert!(restore(&cli, "--topics orders").contains("'billing' was left as it is, because it has members"));

@@ -25,7 +25,7 @@ use wire::kafka::offset_commit::{
 };
 use wire::kafka::{ErrorCode, Str};
 
-use super::{attention, group_lag, queue};
+use super::{attention, group_lag, protection, queue};
 use crate::args::groups::{GroupCommand, ResetArgs};
 
 pub(super) const GROUPS_PER_REQUEST: usize = 50;
@@ -51,6 +51,7 @@ pub(crate) fn run(command: &GroupCommand) -> Result<(), CliError> {
         GroupCommand::Reset(args) => move_offsets(&mut cluster, args, None),
         GroupCommand::Delete { groups, consent } => {
             for group in groups {
+                protection::check_group(&mut cluster, "delete", group)?;
                 // A group that 0.1.0 has deleted has left its settings behind.
                 let settings = queue_settings::fetch(&mut cluster, group).unwrap_or_default();
                 if settings.iter().all(|setting| setting.config_source != super::config::SOURCE_GROUP) {
@@ -169,6 +170,7 @@ pub(super) fn describe(cluster: &mut Cluster, id: &str, with_history: bool) -> R
         vec!["topic", "partition", "position", "end", "lag", "lag_seconds", "since_commit_ms", "member"];
     if has_pop_queues(&group) {
         columns.splice(6.., POP_FIGURES);
+        description["protected"] = protection::fetch(cluster, &queue_settings::target(id)).into();
         for (topic, partition) in ShareGroup::of_pop_consumers(cluster, id)?.partitions() {
             let mut rows = description["partitions"].as_array_mut().into_iter().flatten();
             let row =

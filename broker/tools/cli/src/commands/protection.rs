@@ -34,6 +34,18 @@ pub(super) fn check_topic(cluster: &mut Cluster, action: &str, name: &str) -> Re
     Ok(())
 }
 
+/// Like [`check_topic`], for a group.
+pub(super) fn check_group(cluster: &mut Cluster, action: &str, id: &str) -> Result<(), CliError> {
+    if fetch(cluster, &queue_settings::target(id)) == Some(true) {
+        let remedy =
+            CommandLine::new("corelane config unset").option("--group", id).name(DELETION_PROTECTION);
+        return Err(CliError::Failed(format!(
+            "cannot {action} group {id}: it is protected; run `{remedy}` first"
+        )));
+    }
+    Ok(())
+}
+
 pub(super) fn set_on_topics(names: &[String], is_protected: bool) -> Result<(), CliError> {
     names.iter().try_for_each(|name| {
         set(&config_target(name), is_protected)?;

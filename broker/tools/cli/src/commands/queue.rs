@@ -98,6 +98,7 @@ fn purge(QueueName { name, scope }: &QueueName, consent: ConfirmArgs) -> Result<
         Queue::Amqp(vhost) => return amqp::queues::purge(&mut api(cluster, &vhost)?, name, consent),
         Queue::Share(group) | Queue::Pop(group) => group,
     };
+    protection::check_group(cluster, "purge", name)?;
     let topic = queue_topics(&group);
     if topic.is_empty() {
         return output::print_message(&format!("group {name} has no backlog"));
@@ -124,6 +125,7 @@ fn delete(queue: &QueueName, if_empty: bool, if_unused: bool, consent: ConfirmAr
         }
         Queue::Share(group) | Queue::Pop(group) => group,
     };
+    protection::check_group(cluster, "delete", name)?;
     if if_empty && group.partitions().any(|(_, partition)| partition.lag != 0 || partition.error_code != 0) {
         return Err(CliError::Failed(format!("cannot delete group {name}: its queue is not empty")));
     }

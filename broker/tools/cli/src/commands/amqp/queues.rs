@@ -48,6 +48,7 @@ pub(crate) fn delete(
     consent: ConfirmArgs,
 ) -> Result {
     let target = api.object(&QUEUE, name)?.with_flag("if-empty", if_empty).with_flag("if-unused", if_unused);
+    check_unprotected(api, "delete", name)?;
     routes::warn_of_sources(api, QUEUE.noun, name);
     remove(api, &target, consent, |api| {
         let queue = api.get(&target).unwrap_or_default();
@@ -59,6 +60,7 @@ pub(crate) fn delete(
 
 pub(crate) fn purge(api: &mut Api<'_>, name: &str, consent: ConfirmArgs) -> Result {
     let target = api.object(&QUEUE, name)?;
+    check_unprotected(api, "purge", name)?;
     let backlog = |count: &Value| {
         format!("{} of {target}", output::pluralize_if_known(count.as_u64(), "ready message"))
     };
@@ -69,6 +71,18 @@ pub(crate) fn purge(api: &mut Api<'_>, name: &str, consent: ConfirmArgs) -> Resu
     let contents = target.clone().join(&["contents"]).with_flag("report", true);
     let report = parse(&api.send("DELETE", "purge", &contents, bytes::Bytes::new())?.body)?;
     output::print_message(&format!("purged {}", backlog(&report["message_count"])))
+}
+
+/// Fails if a queue is protected, so that no preview announces what the broker would reject.
+fn check_unprotected(api: &mut Api<'_>, action: &str, name: &str) -> Result {
+    let target = api.object(&QUEUE, name)?.with_flag("disable_stats", true);
+    if api.get(&target).unwrap_or_default()["protected"] == true {
+        let remedy = CommandLine::new("corelane queue unprotect").name(name).option("--vhost", api.vhost());
+        return Err(CliError::Failed(format!(
+            "cannot {action} {target}: it is protected; run `{remedy}` first"
+        )));
+    }
+    Ok(())
 }
 
 /// Sets whether a queue is protected, and returns the words that name the queue.
