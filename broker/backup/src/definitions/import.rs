@@ -493,7 +493,7 @@ pub(super) fn decide_on<T>(
     decided
 }
 
-/// Extends `records` by those that `next` decides on top of them.
+/// Extends `records` by the records that `next` decides against their result.
 pub(super) fn then(
     context: &mut CommandContext<'_>,
     mut records: Vec<Record>,

@@ -110,7 +110,7 @@ fn validate<'a>(
     differences: &'a [Difference],
 ) -> Result<Vec<Step<'a>>, CliError> {
     let changes = differences.iter().map(|it| change(it, usize::MAX)).collect::<Result<_, _>>()?;
-    // Even without changes, this shows that the node which has answered belongs to a majority.
+    // Even without changes, this shows that the exporting node belongs to a majority.
     let report = operation::call_on(connection, &Apply { changes, dry_run: true }, "validate the changes")?;
     let (mut steps, mut problems) = (Vec::new(), Vec::new());
     for (index, outcome) in report.steps {

@@ -175,7 +175,7 @@ impl Definition {
         Ok(Value::from_iter([(self.kind(), fields)]))
     }
 
-    /// Returns the kind and the fields in a file, without those that have their default value.
+    /// Returns the kind and the fields in a file. Fields with their default value are omitted.
     pub(super) fn to_file(&self) -> (&'static str, Map<String, Value>) {
         let (mut kind, mut fields) = (self.kind(), self.fields.clone());
         fields.retain(|_, value| !value.is_null());

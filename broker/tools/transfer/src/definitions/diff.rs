@@ -115,7 +115,7 @@ fn check_change(
     }
 }
 
-/// Returns the values of a definition by their path, without those that identify it, or that `wanted` leaves open.
+/// Returns the values of a definition by their path, except for its identity and the fields that `wanted` leaves open.
 fn comparable(definition: &Definition, wanted: &Definition) -> Map<String, Value> {
     let (_, mut fields) = definition.to_file();
     let has_hashes = HASHES.iter().any(|name| wanted.field(name).get(0).is_some());

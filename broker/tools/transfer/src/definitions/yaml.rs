@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use regex::{Captures, Regex};
 use saphyr_parser::{Event, Parser, ScalarStyle, StrInput};
 use serde_json::Value;
 use wire_text::Text;
@@ -57,15 +56,22 @@ impl Node {
 pub(super) fn parse(text: &Text<'_>) -> Result<Node, Problem> {
     parse_as_yaml(text, text.unchecked()).or_else(|problem| {
         // The strings of JSON can have surrogate pairs and unprintable characters, which YAML forbids.
-        let is_json = serde_json::from_str::<Value>(text.unchecked()).is_ok();
-        let Some(strings) = Regex::new(r#""([^"\\]|\\.)*""#).ok().filter(|_| is_json) else {
-            return Err(problem);
-        };
-        let respelled = strings.replace_all(text.unchecked(), |found: &Captures<'_>| {
-            serde_json::from_str::<Value>(&found[0]).unwrap_or_default().to_string()
-        });
+        let respelled = respell_json(text.unchecked()).ok_or(problem)?;
         parse_as_yaml(text, &escape_unprintable(&respelled))
     })
+}
+
+/// Writes the strings of a JSON text without needless escapes, and keeps its lines. Returns `None` if it is not JSON.
+fn respell_json(mut json: &str) -> Option<String> {
+    serde_json::from_str::<Value>(json).ok()?;
+    let mut respelled = String::new();
+    while let Some(start) = json.find('"') {
+        let mut values = serde_json::Deserializer::from_str(&json[start..]).into_iter::<Value>();
+        respelled.push_str(&json[..start]);
+        respelled.push_str(&values.next()?.ok()?.to_string());
+        json = &json[start + values.byte_offset()..];
+    }
+    Some(respelled + json)
 }
 
 /// Escapes the characters that JSON allows in its strings, but that a reader of YAML may reject or take for a line break.
