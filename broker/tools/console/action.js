@@ -4,7 +4,7 @@ import { runCommand, commandLine, option } from "./call.js";
 import { inFormTerms } from "./field-labels.js";
 import { TYPING_PAUSE_MS, field, h, table, formValues } from "./view.js";
 
-const RECOUNTED = "Nothing was changed, because the count has changed. If it changes again, the action covers that too.";
+const RECOUNTED = "Nothing was done, because the count has changed. If you confirm again, later arrivals are included too.";
 const OUTCOME_UNKNOWN = "The action may or may not have taken effect.";
 
 /** Opens a modal dialog, which is removed from the DOM when it closes. */
@@ -97,6 +97,15 @@ function countPanel(words, { options = [], describe }) {
   return node;
 }
 
+/** Returns the elements that show the rows of a dry run, and the time that the command has understood. */
+function plannedChanges(columns, rows) {
+  const [changes, time] = [table("Planned changes", columns, { empty: "No changes." }), rows[0]?.time];
+  changes.show(rows);
+  if (!time) return [changes];
+  const local = new Date(time).toLocaleString([], { dateStyle: "medium", timeStyle: "long" });
+  return [h("p", {}, h("b", {}, `The time is ${time.slice(0, 19).replace("T", " ")} UTC, which is ${local} for you.`)), changes];
+}
+
 function confirmAction(name, title, spec) {
   const { fields = [], args, input, preview, warning, details, stepMs, report, redirect, dismiss = "Cancel" } = spec;
   const [commandText, errorBox, outcome] = [
@@ -166,8 +175,7 @@ function confirmAction(name, title, spec) {
     if (!report) outcome.replaceChildren(...(isDryRun() ? [] : values.flatMap(renderResult)));
     if (isDryRun()) {
       updateCommand(values.flat().filter((item) => !item.message));
-      if (!report) outcome.append(table("Planned changes", preview, { empty: "No changes." }));
-      outcome.lastChild?.show?.(previewRows);
+      if (!report) outcome.append(...plannedChanges(preview, previewRows));
     } else {
       for (const part of [inputs, counted, submit]) part?.remove();
       if (stepMs && values.at(-1).cursor) outcome.append(h("p", { class: "warning" }, "Stopped."));

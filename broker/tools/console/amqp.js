@@ -231,11 +231,12 @@ function queue(vhost, name) {
       Size: size(queue.size_bytes),
       ...(!queue.topic && { "Overflow on disk": size(queue.overflow_bytes) }),
       ...(queue.dead_letter_queue && { "Dead letters": h("span", {}, warningCount(queue.dead_letters), h("small", {}, " in ", holders())) }),
+      ...(queue.dead_end && { "Dead letters": h("small", {}, statusLabel(false, "reach no queue")) }),
       ...asyncTiles(queue),
       ...protectionTile(queue),
       State: STATE.show(queue),
     });
-    backlog.show(queue.history);
+    backlog.show(queue.history, queue.lag != null);
     rates.add(queue.publish_per_second, queue.deliver_per_second);
     consumers.show(queue.consumer_details);
     protection.show(queue.topic ? queue.protected : null);

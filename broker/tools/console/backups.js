@@ -36,7 +36,7 @@ export function backups() {
       ? action("Cancel", `Cancel operation ${row.number}`, {
           warning: "Canceling a restore deletes the topics that it has created.",
           dismiss: "Close",
-          args: () => ["backup", "cancel"],
+          args: () => ["backup", "cancel", row.number],
         })
       : "";
   const summary = tiles();

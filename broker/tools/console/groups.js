@@ -5,7 +5,7 @@ import { backlogChart } from "./attention.js";
 import { POSITION_HINT, command, option, runCommand } from "./call.js";
 import { PREVIEW_BYTES_MAX, formatField, onwardRoute } from "./records.js";
 import { protectionTile, protectionTools } from "./settings.js";
-import { TARGET_TIME_COLUMNS, TIME_HELP, count, duration, h, link, route, seconds, table, tiles } from "./view.js";
+import { TIME_HELP, count, duration, h, link, route, seconds, table, tiles } from "./view.js";
 
 const LAG_COLUMNS = [{ key: "lag", bar: true }, "lag_seconds"];
 
@@ -81,7 +81,7 @@ function group(id) {
               option("--partition", form.partition),
               "--dry-run",
             ),
-      preview: ["topic", "partition", "position", "new_position", "change", ...TARGET_TIME_COLUMNS],
+      preview: ["topic", "partition", "position", "new_position", "change"],
     }),
     action("Delete", `Delete ${id}`, {
       warning: "The group's committed offsets are deleted permanently.",

@@ -8,7 +8,7 @@ import { protectionTile, protectionTools, quantityField, quantityValue, settings
 import { leaderShards, shards } from "./shards.js";
 import { halfMessages, timers } from "./timers.js";
 import { deleteTopic, usage } from "./topic-usage.js";
-import { TARGET_TIME_COLUMNS, TIME_HELP, RATE_COLUMNS, route, count, h, link, size, columnTotal, table, tiles, statusLabel } from "./view.js";
+import { TIME_HELP, RATE_COLUMNS, route, count, h, link, size, columnTotal, table, tiles, statusLabel } from "./view.js";
 
 /** Number of topics whose offsets and sizes are loaded until the user asks for more. */
 const INITIAL_TOPICS_MAX = 500;
@@ -264,7 +264,7 @@ function recordTools(name) {
               option("--partition", form.partition),
               "--dry-run",
             ),
-      preview: ["partition", "start", "new_start", "records_deleted", ...TARGET_TIME_COLUMNS],
+      preview: ["partition", "start", "new_start", "records_deleted"],
     }),
   ];
 }

@@ -56,14 +56,6 @@ export const warningCount = (number) => h("span", { class: number > 0 && "warnin
 /** Returns a column that is shown only while some row has a value other than zero in it. */
 export const optionalColumn = (key, rest) => ({ key, isRelevant: Boolean, ...rest });
 
-/** The columns of a preview for the time that was entered, as the broker has understood it. */
-export const TARGET_TIME_COLUMNS = [
-  optionalColumn("time", { title: "Time (UTC)", show: ({ time }) => time?.slice(0, 19).replace("T", " ") }),
-  optionalColumn("time", {
-    title: "Your local time",
-    show: ({ time }) => time && new Date(time).toLocaleString([], { dateStyle: "medium", timeStyle: "long" }),
-  }),
-];
 /** The help of a field that accepts a time. */
 export const TIME_HELP = "A date or time is in UTC, unless it has an offset as in 2026-01-31T08:30-05:00.";
 

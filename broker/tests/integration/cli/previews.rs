@@ -94,6 +94,7 @@ fn dry_run_of_a_deletion_counts_and_deletes_nothing() {
         assert_says(&cli, &format!("{line} --dry-run"), expected);
     }
     assert!(cli.fails("queue create workers --topic orders --new").contains("already exists"));
+    assert!(cli.fails("backup cancel 7").contains("operation 7 is not running"));
     assert!(cli.fails("produce missing --no-create").contains("does not exist"));
 }
 

@@ -52,7 +52,10 @@ Run the second form on the broker's host, as the broker's user or root.")]
     /// Wait for the current or last operation on cluster backups, and report its outcome
     Wait,
     /// Cancel the current cluster backup, check or restore; a canceled restore deletes its topics
-    Cancel,
+    Cancel {
+        /// Cancel only if this is the number of the current operation
+        number: Option<u64>,
+    },
     /// Delete one of this cluster's backups
     #[command(visible_alias = "rm")]
     Delete {

@@ -52,7 +52,11 @@ pub(super) fn describe_queue(api: &mut Api<'_>, name: &str, history: &Value) -> 
     let mut description = row(QUEUE.fields(), &queue);
     description["protocol"] = "amqp".into();
     if description["dead_letter_queue"].is_null() {
-        let route = queues::dead_letter_route(api, name).ok().flatten().filter(|route| !route.is_empty());
+        let mut route = queues::dead_letter_route(api, name).ok().flatten();
+        if route.take_if(|route| route.is_empty()).is_some() {
+            note(&format!("warning: the dead-letter route of {target} leads to no queue that you may see"));
+            description["dead_end"] = true.into();
+        }
         // Several queues may hold copies of the same dead letters, so their sum would be no count.
         if let Some([only]) = route.as_deref() {
             let holder = api.object(&QUEUE, only)?;

@@ -42,7 +42,14 @@ pub(crate) fn run(command: &BackupCommand) -> Result<(), CliError> {
             Some(latest) => report(&wait(latest.number)?),
             None => Err(CliError::Failed("this cluster has not run any backup operation".to_owned())),
         },
-        BackupCommand::Cancel => {
+        BackupCommand::Cancel { number } => {
+            if let Some(number) = number
+                && fetch_status(&mut None)?.operations.first().is_none_or(|latest| latest.number != *number)
+            {
+                return Err(CliError::Failed(format!(
+                    "nothing was canceled: operation {number} is not running"
+                )));
+            }
             let canceled = wait(operation::call(&Cancel {}, "cancel")?.number)?;
             output::print(&operation_row(&canceled), |_| format!("canceled operation {}\n", canceled.number))
         }
