@@ -5,7 +5,7 @@
 //! interval, or when one closes, and so never visits an idle connection.
 
 use std::borrow::Cow;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -69,6 +69,8 @@ pub(crate) struct LoadMeter {
     pub(crate) is_listed: Cell<bool>,
     /// The number of the latest sample that has included the connection, and its result.
     pub(crate) sampled: Cell<(u64, ConnectionRates)>,
+    /// The user of the latest request, if each request has its own login.
+    pub(crate) request_user: RefCell<Option<Box<str>>>,
     /// The throttle time, including the part that is still ahead.
     throttle_us: Cell<u64>,
     throttled_until: Cell<Instant>,

@@ -11,8 +11,8 @@ const CONSOLE_CLIENT_ID = "corelane-console";
 /** The client ID or user of a row that adds up light clients. */
 const OTHERS = "(others)";
 const LOAD_COLUMNS = [
-  { key: "in_byte_rate", title: "In", bar: true },
-  { key: "out_byte_rate", title: "Out", bar: true },
+  { key: "in_byte_rate", title: "In" },
+  { key: "out_byte_rate", title: "Out" },
   {
     key: "throttled_percent",
     title: "Throttled",
@@ -95,12 +95,12 @@ export function connections(protocol = "", vhost = "", text = "") {
     { key: "client_id", show: clientLink },
     "user",
     VHOST_COLUMN,
+    ...LOAD_COLUMNS.map((column) => ({ ...column, isRelevant: column.show && Boolean })),
     "node",
     "listener",
     "age_ms",
     "idle_ms",
     "traffic_bytes",
-    ...LOAD_COLUMNS.map((column) => ({ ...column, bar: false, isRelevant: column.show && Boolean })),
     { title: "Actions", show: (row) => closeConnection("Close", `Close ${row.address}`, () => row) },
   ];
   const title = text ? `Client connections that match ${text}` : "Client connections";
@@ -108,6 +108,7 @@ export function connections(protocol = "", vhost = "", text = "") {
   const own = field({ label: "Show the console's own", type: "checkbox", onchange: () => dispatchEvent(new Event("changed")) });
   const list = cappedTable(title, columns, { text, tools: [protocols, vhosts, own], empty: "No connections.", narrow: ["client_id"] });
   const byTraffic = (a, b) => b.traffic_bytes - a.traffic_bytes;
+  const rateOf = (row) => row.in_byte_rate + row.out_byte_rate;
   async function refresh(read) {
     const all = await list.load(read, "connection list", option("--protocol", protocol), option("--vhost", vhost));
     const rows = all.filter((row) => own.control.checked || row.client_id !== CONSOLE_CLIENT_ID);
@@ -116,7 +117,7 @@ export function connections(protocol = "", vhost = "", text = "") {
     const proxyRows = httpProxyRows(rows);
     proxies.hidden = !proxyRows.length;
     proxies.show(proxyRows.sort(byTraffic));
-    list.show(rows.sort(byTraffic));
+    list.show(rows.sort((a, b) => rateOf(b) - rateOf(a) || byTraffic(a, b)));
   }
   return { title: "Connections", menu: "connections", parts: [proxies, list], refresh };
 }

@@ -121,6 +121,8 @@ class Secured(ApiTest):
         self.call("POST users/carol/grants", {"rights": ["read"], "queue": "invoices"})
         amqp = self.connect(self.node, user="carol", password="x", client_properties={"connection_name": "till"})
         (row,) = self.call("GET connections?protocol=amqp&contains=till")["items"]
+        self.call("GET client-load", status=403, auth=("carol", "x"))
+        self.call("GET client-load?by=user&sort=throttled&limit=5")
         self.call(f"DELETE connections/{row['id']}", status=403, auth=("carol", "x"))
         self.call(f"DELETE connections/{row['id']}0", status=404)
         self.assertIn("did you mean 'carol'?", self.call("DELETE users/Carol/connections", status=404)["message"])

@@ -1,5 +1,6 @@
 """Tests `corelane connection top` and the console's page for it with every protocol, on three secured nodes."""
 
+import base64
 import socket
 import ssl
 import urllib.request
@@ -24,7 +25,7 @@ QUOTA = 50_000
 
 class Load(ConsoleTestCase):
     def setUp(self) -> None:
-        self.cluster = Cluster(3, secure=True, protocols=PROTOCOLS)
+        self.cluster = Cluster(3, secure=True, protocols=(*PROTOCOLS, "MANAGEMENT"))
         self.addCleanup(self.cluster.destroy)
         self.users = dict(zip(("kafka", *map(str.lower, PROTOCOLS)), self.cluster.spare_access_keys, strict=False))
         for node in self.cluster.nodes:
@@ -85,6 +86,12 @@ class Load(ConsoleTestCase):
             return {row["protocol"]: row["user"] for row in cluster.json("connection", "top") if is_at_its_quota(row)}
 
         eventually(lambda: limited() == users)
+        login = base64.b64encode(f"{cluster.user}:{cluster.password}".encode()).decode()
+        whoami = urllib.request.Request(
+            f"{cluster.nodes[0].management_url}/api/whoami", headers={"Authorization": f"Basic {login}"}
+        )
+        urllib.request.urlopen(whoami, context=self.tls).close()
+        eventually(lambda: cluster.json("connection", "top", cluster.user, "--protocol", "management"))
         (boiler,) = cluster.json("connection", "top", "boiler")
         self.assertGreater(boiler["out_byte_rate"], QUOTA / 2)
         with urllib.request.urlopen(f"http://127.0.0.1:{cluster.nodes[1].admin_port}/metrics") as response:

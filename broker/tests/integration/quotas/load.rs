@@ -13,7 +13,7 @@ fn load_of_closed_and_throttled_clients_is_ranked_over_all_nodes() {
     cli.ok("quota set --client-id slow --produce 1000");
     cli.ok_with_input("produce orders", "a\n");
     let leader = cli.json("topic describe orders")["partitions"][0]["leader"].as_u64().unwrap();
-    // This connection is silent for the rest of the test, but its pause goes on.
+    // This connection is silent for the rest of the test, but its pause continues.
     let mut slow = Client::new(&cluster.nodes[leader as usize - 1], "slow");
     assert!(slow.produce("orders", 60_000).as_secs() >= 20);
 
@@ -33,14 +33,17 @@ fn load_of_closed_and_throttled_clients_is_ranked_over_all_nodes() {
     assert_eq!(cli.json("connection top --sort throttled -n 1")[0]["client_id"], "slow");
     assert_eq!(cli.json("connection top SLO --by user")[0]["connections"], 1);
     assert!(is_throttled(&cli.json("connection list slow")[0]));
-    assert!(cluster.metric("corelane_top_client_throttle_seconds_total") > 0.0);
-    for node in &cluster.nodes {
-        eventually("each node exports the client", || {
-            let series = metrics::samples(node, "corelane_top_client_bytes_total");
-            assert!(series.len() <= 4, "{series:?}");
-            series.iter().any(|(labels, bytes)| labels.contains(r#"client_id="cron""#) && *bytes > 200_000.0)
-        });
-    }
+    let series = |name: &str| metrics::samples(&cluster.nodes[leader as usize - 1], name);
+    let throttles = series("corelane_top_client_throttle_seconds_total");
+    assert!(
+        matches!(&throttles[..], [(labels, _)] if labels.contains(r#"client_id="slow""#)),
+        "{throttles:?}"
+    );
+    eventually("the metrics have the heaviest client", || {
+        let totals = series("corelane_top_client_bytes_total");
+        assert_eq!(totals.len(), 4, "two clients have two directions each: {totals:?}");
+        totals.iter().any(|(labels, bytes)| labels.contains(r#"client_id="cron""#) && *bytes > 200_000.0)
+    });
 
     let alice = cluster.cli_as("alice");
     assert!(alice.fails("connection top").contains("authorization failed"));

@@ -218,6 +218,7 @@ impl HttpConnection<'_> {
         let authenticating = Box::pin(auth::authenticate(messaging, self.connection.peer(), name, password));
         let user = self.connection.activity.unless_closed(authenticating).await??;
         self.connection.mark_authenticated();
+        messaging.context.connections.count_for_user(&self.connection.activity, &user.name);
         Some(user)
     }
 }

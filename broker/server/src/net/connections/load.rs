@@ -45,6 +45,14 @@ impl Connections {
         }
     }
 
+    /// Counts the further load of a connection for `user`. This is for a protocol in which each request has its own login.
+    pub fn count_for_user(&self, activity: &Activity, user: &str) {
+        if activity.load.request_user.borrow().as_deref().is_some_and(|previous| previous != user) {
+            self.keep_load(activity);
+        }
+        activity.load.request_user.replace(Some(user.into()));
+    }
+
     /// Counts the bytes that a connection has received and sent.
     #[inline]
     pub(in crate::net) fn count_traffic(&self, activity: &Activity, bytes_in: u64, bytes_out: u64) {
@@ -80,7 +88,7 @@ impl Connections {
         }
     }
 
-    /// Keeps the load of a connection that is closing, including the rest of its pause.
+    /// Keeps the load of a connection that closes or changes its user, including the rest of its pause.
     pub(super) fn keep_load(&self, activity: &Activity) {
         if activity.load.is_listed.get() {
             self.move_load(activity, None);
@@ -117,11 +125,13 @@ impl Connections {
     /// Moves the load of a connection up to `end` into the current table, and returns it.
     fn move_load(&self, activity: &Activity, end: Option<Instant>) -> Load {
         let (peer, session) = (&activity.peer, activity.peer.session.borrow());
-        let user = session.principal.user().filter(|_| !self.unauthenticated.borrow().contains(&peer.connection));
+        let user =
+            session.principal.user().filter(|_| !self.unauthenticated.borrow().contains(&peer.connection));
         // Clients choose these names, and they become the labels of metrics.
         let printable = |name: &str| name.replace(char::is_control, "\u{fffd}");
         let name = ClientName {
-            user: printable(user.unwrap_or_default()).into(),
+            user: printable(activity.load.request_user.borrow().as_deref().or(user).unwrap_or_default())
+                .into(),
             client_id: printable(peer.client_id.get().map_or("", |id| id)).into(),
             protocol: activity.protocol.name().into(),
         };

@@ -13,6 +13,8 @@ use serde_json::json;
 use crate::args::ConnectionCommand;
 use crate::args::inventory::{ConnectionCloseArgs, ConnectionListArgs, ConnectionTopArgs};
 
+/// The interval at which brokers measure rates. Those of a younger connection may not be known yet.
+const SAMPLE_INTERVAL_MS: u64 = 5_000;
 const COLUMNS: [&str; 12] = [
     "id",
     "protocol",
@@ -48,13 +50,18 @@ fn list(args: &ConnectionListArgs) -> Result<(), CliError> {
     };
     let (mut connection, mut remaining) =
         (Connection::open(client_settings::server())?, args.count.unwrap_or(usize::MAX));
-    let found = operation::collect_pages(request, |request| {
+    let mut found = operation::collect_pages(request, |request| {
         let mut page = operation::call_on(&mut connection, request, "list connections")?;
         page.items.truncate(remaining);
         remaining -= page.items.len();
         page.next.take_if(|_| remaining == 0);
         Ok(page)
     })?;
+    for row in &mut found {
+        if row.age_ms < SAMPLE_INTERVAL_MS && [row.in_byte_rate, row.out_byte_rate] == [Some(0); 2] {
+            (row.in_byte_rate, row.out_byte_rate, row.throttled_percent) = (None, None, None);
+        }
+    }
     let rows: Vec<_> = found.iter().map(to_json).collect();
     let channels = rows.first().map(|row| output::table(&row["channel_details"], &CHANNEL_COLUMNS));
     output::list(rows, &COLUMNS)?;

@@ -61,6 +61,7 @@ impl<'a> SaslAuthenticator<'a> {
 
     /// Processes the next frame.
     pub async fn process_frame(&mut self, frame: Bytes) -> AuthStep<'a> {
+        self.connection.count_received(frame.len() + 4);
         if self.uses_raw_frames {
             let (message, authenticated) =
                 self.sasl.authenticate(frame).await.map_err(|failure| failure.reason)?;
@@ -79,6 +80,9 @@ impl<'a> SaslAuthenticator<'a> {
             frame,
             RequestPermit::default(),
         )?;
+        if let Some(id) = request.header.client_id.as_ref().filter(|id| !id.is_empty()) {
+            request.peer.set_client_id(id);
+        }
         match (request.key, self.sasl.has_mechanism()) {
             (ApiKey::ApiVersions, false) => match decode_body(&mut request) {
                 Ok(body) => Ok((api_versions::handle(&self.connection.context, &request, body).await?, None)),

@@ -1,6 +1,7 @@
 //! The operation `connections/top`, which adds up the latest samples of all shards' clients.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use broker_config::ids::ShardId;
 use broker_controller::command::CommandError;
@@ -13,7 +14,6 @@ use broker_server::rpc;
 use serde_derive::{Deserialize, Serialize};
 use wire::kafka::ErrorCode;
 
-use super::fenced_nodes;
 use crate::limits::CONNECTIONS_TIMEOUT;
 use crate::operations::Call;
 
@@ -28,10 +28,13 @@ pub(super) struct TopOnNode(Top);
 /// Returns the clients of all nodes, with the heaviest first.
 pub(super) async fn of_cluster(call: &Call, request: Top) -> Reply<Page<ClientLoad>> {
     let (context, is_of_client) = (&call.caller.context, !request.by_user);
-    let (nodes, mut table, mut missing) = (rpc::live_nodes(context), LoadTable::default(), fenced_nodes(context));
+    let (nodes, mut table) = (rpc::live_nodes(context), LoadTable::default());
+    // A node that is fenced before or during the call has no reply, but may still have clients.
+    let mut missing: BTreeSet<i32> = context.shard.image().nodes().map(|node| node.id.0).collect();
     for (from, reply) in operations::gather(context, nodes, &TopOnNode(request), CONNECTIONS_TIMEOUT).await {
-        missing.extend(reply.is_err().then_some(from.node.0));
-        for (name, load) in reply.unwrap_or_default() {
+        let Ok(rows) = reply else { continue };
+        missing.remove(&from.node.0);
+        for (name, load) in rows {
             table.add(name, load);
             reactor::yield_if_needed().await;
         }
@@ -54,10 +57,12 @@ pub(super) async fn of_cluster(call: &Call, request: Top) -> Reply<Page<ClientLo
 pub(super) async fn of_node(call: &Call, TopOnNode(request): TopOnNode) -> Reply<Vec<(ClientName, Load)>> {
     let (context, mut table) = (&call.caller.context, LoadTable::default());
     let text = request.text.as_deref().unwrap_or_default().to_lowercase();
-    let calls = (0..context.mesh.shards())
-        .map(|shard| context.on_shard(ShardId(shard), |owner| async move { owner.connections.client_rates() }));
+    let calls = (0..context.mesh.shards()).map(|shard| {
+        context.on_shard(ShardId(shard), |owner| async move { owner.connections.client_rates() })
+    });
     for rates in join_all(calls).await {
-        let rates = rates.map_err(|_| CommandError::new(ErrorCode::BrokerNotAvailable, "A shard has stopped."))?;
+        let rates =
+            rates.map_err(|_| CommandError::new(ErrorCode::BrokerNotAvailable, "A shard has stopped."))?;
         for (name, load) in rates.iter() {
             if request.protocol.as_deref().is_none_or(|protocol| name.protocol == protocol)
                 && [&name.user, &name.client_id].iter().any(|it| it.to_lowercase().contains(&text))
