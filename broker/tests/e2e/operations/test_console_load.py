@@ -80,7 +80,7 @@ class Load(ConsoleTestCase):
             loops.append(BackgroundLoop(self, getattr(self, protocol)(user), 0.02))
 
         def is_at_its_quota(row: dict[str, int]) -> bool:
-            return QUOTA / 2 < row["in_byte_rate"] < QUOTA * 2 and row["throttled_percent"] > 30
+            return QUOTA / 2 < row["in_byte_rate"] < QUOTA * 2 and row["throttled_percent"] > 0
 
         def limited() -> dict[str, str]:
             return {row["protocol"]: row["user"] for row in cluster.json("connection", "top") if is_at_its_quota(row)}

@@ -95,17 +95,20 @@ fn describe_override(
         _ => return None,
     };
     let warning = format!("the {kind} of {loser} {effect}, because that of {winner} takes precedence");
-    let (Some(user), Some(client_id), false) = (remedy.user, remedy.client_id, rates.contains_key(&remedy)) else {
+    let (Some(user), Some(client_id), false) = (remedy.user, remedy.client_id, rates.contains_key(&remedy))
+    else {
         return Some(warning);
     };
-    let command = CommandLine::new("corelane quota set").option("--user", user).option("--client-id", client_id);
+    let command =
+        CommandLine::new("corelane quota set").option("--user", user).option("--client-id", client_id);
     Some(format!("{warning}; to apply it, run `{}`", command.option(option_of(quota), rate)))
 }
 
 impl std::fmt::Display for Entity<'_> {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let parts = [("user", self.user), ("client ID", self.client_id)];
-        let parts: Vec<_> = parts.iter().filter_map(|(kind, name)| Some(format!("{kind} '{}'", (*name)?))).collect();
+        let parts: Vec<_> =
+            parts.iter().filter_map(|(kind, name)| Some(format!("{kind} '{}'", (*name)?))).collect();
         formatter.write_str(&parts.join(" with "))
     }
 }
