@@ -22,6 +22,7 @@ use crate::{catalog, definitions, driver, restore};
 /// The arguments of a request. They are stored with its operation.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "the arguments are independent")]
 pub(crate) struct Arguments {
     /// The bucket to read, if it is not the cluster's own.
     pub(crate) url: Option<String>,

@@ -134,15 +134,12 @@ fn check_retention(topic: &Topic, before: Layers<'_>, after: Layers<'_>) -> Resu
 }
 
 fn topic_error(topic: &Topic, action: &str) -> CommandError {
-    let (reason, noun) = if topic.config.is_protected {
-        ("is protected", "topic")
+    let (reason, remedy) = if topic.config.is_protected {
+        ("is protected", "Run `corelane topic unprotect` first.")
     } else {
-        ("has a protected queue", "queue")
+        ("has a protected queue", "Run `corelane queue unprotect` first.")
     };
-    let text = format!(
-        "Topic '{}' {reason}, so it cannot {action}. Run `corelane {noun} unprotect` first.",
-        topic.name
-    );
+    let text = format!("Topic '{}' {reason}, so it cannot {action}. {remedy}", topic.name);
     CommandError::new(ErrorCode::PolicyViolation, text)
 }
 

@@ -38,7 +38,7 @@ use crate::error::{Result, failed};
 use crate::format::StoredPartition;
 use crate::limits::{NOTES_MAX, OBJECT_BYTES, READ_BYTES};
 
-/// What a backup has about the readers of the selected topics.
+/// The definitions of the selected topics' readers in a backup.
 pub(super) struct Readers<'a> {
     driver: &'a Driver,
     source: &'a Bucket,

@@ -34,7 +34,7 @@ class ProtectionConsole(MessagingConsoleTestCase):
     def test_queue_is_restored_under_another_name(self) -> None:
         bucket = {"remote.log.storage.url": f"file://{tempfile.mkdtemp(dir=WORK)}"}
         node = self.start_node({"console.listener.name": "PLAINTEXT"} | bucket)
-        for line in "queue create mail", "amqp publish --queue mail x", "backup create --cluster", "queue purge mail -y":
+        for line in "queue create mail", "amqp publish --queue mail x", "backup create --cluster":
             cli_json_lines(node, line)
         self.open_console(node)
         self.navigate("backups")
