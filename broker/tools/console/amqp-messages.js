@@ -6,7 +6,7 @@ import { lastDeath, redriveMessage } from "./record-actions.js";
 import { FORMAT_FIELD, PREVIEW_BYTES_MAX, amqpProperties, codeColumn, copyButton, formatField } from "./records.js";
 import { count, field, h, optionalColumn, size, table } from "./view.js";
 
-const BODY_BYTES_MAX = 32 << 10;
+export const BODY_BYTES_MAX = 32 << 10;
 /** The number of messages of a peek, and the bytes of each body. The console limits the output of a command. */
 const PEEK_SIZES = [
   { messages: 50, bodyBytes: BODY_BYTES_MAX },
@@ -15,7 +15,7 @@ const PEEK_SIZES = [
 ];
 
 /** Returns a message's body in the form that `formatField` expects. */
-function body({ value, value_base64, size_bytes }, bodyBytes) {
+export function body({ value, value_base64, size_bytes }, bodyBytes) {
   if (value != null) return { value };
   if (size_bytes <= bodyBytes) return { value_base64 };
   // Text that was truncated in the middle of a character is not binary.
@@ -47,9 +47,10 @@ export function showBody(title, content, sizeBytes, details = "", shownBytes = B
 }
 
 export function messages(vhost, queue, ...tools) {
+  let isStream = false;
   const buttons = (row) => [
     h("button", { "aria-label": `Open message ${row.number}`, onclick: () => showMessage(row) }, "Open"),
-    row.record && redriveMessage({ vhost, name: queue }, row.record, row.properties, { value: row.body }),
+    row.record && !isStream && redriveMessage({ vhost, name: queue }, row.record, row.properties, { value: row.body }),
   ];
   const columns = [
     { title: "Message", show: buttons },
@@ -74,7 +75,17 @@ export function messages(vhost, queue, ...tools) {
   };
   const errorBox = h("p", { class: "error", role: "alert" });
   list.firstChild.after(hint, errorBox);
+  let [hasPeeked, figures] = [false];
+  /** Peeks again if the description of the queue shows that its messages may have changed. */
+  list.follow = async ({ ready, in_flight, deliver_per_second, type }) => {
+    isStream = type === "stream";
+    const previous = figures;
+    figures = `${ready} ${in_flight}`;
+    const isOld = figures !== previous || deliver_per_second > 0 || errorBox.textContent;
+    if (hasPeeked && isOld) await peek.onclick();
+  };
   peek.onclick = async () => {
+    hasPeeked = true;
     peek.disabled = true;
     const { messages: wanted, bodyBytes } = PEEK_SIZES[sizeIndex];
     const limits = ["--count", wanted, "--truncate", bodyBytes];

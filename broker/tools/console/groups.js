@@ -48,7 +48,7 @@ function group(id) {
   const topic = { key: "topic", show: (row) => link("topics", row.topic) };
   const next = { title: "Next record", show: (row) => nextRecord(id, row) };
   const partitions = table("Partitions", [topic, "partition", "position", "end", ...LAG_COLUMNS, next, "since_commit_ms", "member"], {
-    narrow: ["partition", "lag", "lag_seconds"],
+    narrow: ["partition", "lag"],
   });
   const popped = table("POP consumption", ["topic", "partition", "ready", "in_flight", "blocked"], {
     narrow: ["partition", "ready", "in_flight"],

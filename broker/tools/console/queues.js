@@ -7,6 +7,7 @@ import { FILTER_FIELD, POSITION_HINT, command, option, optionPerLine } from "./c
 import { deadLetters } from "./dead-letters.js";
 import { cappedTable, selector } from "./lists.js";
 import { usesAny } from "./menu.js";
+import { onwardRoute } from "./records.js";
 import { PROTOCOL_COLUMN, VHOST_COLUMN, asyncNote, protocolName, queueListRoute, resourceLink } from "./resources.js";
 import { protectionTile, protectionTools, settingsPanel } from "./settings.js";
 import { TIME_HELP, count, h, link, optionalColumn, patch, route, seconds, statusLabel, table, tiles } from "./view.js";
@@ -120,11 +121,16 @@ function createAction() {
   });
 }
 
+/** Links a partition's start offset to the oldest records that the group has not finished. */
+function oldestRecord({ topic, partition, start_offset: offset }) {
+  return offset == null ? "–" : h("a", { href: onwardRoute({ topic, partition, offset }), title: "Oldest unfinished record" }, count(offset));
+}
+
 function partitionsAndMembers() {
   const columns = [
     topicColumn,
     "partition",
-    "start_offset",
+    { key: "start_offset", show: oldestRecord },
     { key: "ready", bar: true },
     "in_flight",
     "in_backoff",
@@ -140,7 +146,7 @@ function partitionsAndMembers() {
   });
   const backlog = backlogChart();
   function refresh(_, description) {
-    backlog.show(description.history);
+    backlog.show(description.history, description.lag !== null);
     partitions.show(description.partitions);
     estimate.hidden = !description.partitions.some((row) => row.ready > COUNTED_OFFSETS_MAX);
     members.show(description.members);

@@ -53,20 +53,22 @@ const reportRedrive = ([{ redriven, targets }]) =>
   redriven ? [h("p", { class: "good" }, `Done. Redrove 1 record to ${targets[0].queue ?? targets[0].topic}.`)] : [];
 
 /**
- * Returns the action that moves one message of an AMQP queue, unless it is not a dead letter of another queue.
+ * Returns the action that moves one message of an AMQP queue. Unless the message has died in another queue, the user must
+ * name the target, as for the error queues that frameworks fill themselves.
  * @param {Queue} queue
  * @param {string} record The message's offset, or its name from `queue peek`.
  * @param {Properties | undefined} properties
  * @param {Preview} preview
- * @returns {HTMLElement | null}
+ * @returns {HTMLElement}
  */
 export function redriveMessage({ vhost, name }, record, properties, preview) {
   const origin = lastDeath(properties)?.queue;
-  if (origin === undefined || origin === name) return null;
+  const isDeadLetter = origin !== undefined && origin !== name;
+  const verb = isDeadLetter ? "Redrive" : "Move";
   const source = [...option("--queue", name), ...option("--vhost", vhost), "--record", record];
-  return recordAction("Redrive", `Redrive offset ${record.split("@")[0]} of ${name}`, preview, {
+  return recordAction(verb, `${verb} offset ${record.split("@")[0]} of ${name}`, preview, {
     warning: `This message leaves ${name} once its target has stored it.`,
-    fields: [{ name: "to", label: "Target queue", placeholder: origin }],
+    fields: [{ name: "to", label: "Target queue", placeholder: isDeadLetter && origin, required: !isDeadLetter }],
     args: (form) => command("redrive", [], source, option("--to", form.to)),
     report: reportRedrive,
   });
@@ -92,7 +94,7 @@ export function redriveRecord({ topic, partition, offset, headers }, origin, pre
  * Returns the actions that the state of a record allows.
  * @param {{ id: string, record: FoundRecord } & Preview} row
  * @param {Queue[]} queues The AMQP queues that may hold the record.
- * @returns {(HTMLElement | null)[]}
+ * @returns {HTMLElement[]}
  */
 export function recordActions(row, queues = []) {
   const { id, record } = row;
@@ -111,5 +113,7 @@ export function recordActions(row, queues = []) {
   const origin = record.headers.findLast(({ key }) => key === "__dlq.errors.topic")?.value;
   // RocketMQ's dead letters are in GROUP.DLQ.
   if (origin || record.topic.endsWith(".DLQ")) return [redriveRecord(record, origin, row)];
-  return queues.map((queue) => redriveMessage(queue, String(record.offset), record.amqp?.properties, row));
+  const death = lastDeath(record.amqp?.properties);
+  const holders = queues.filter(({ name }) => death && death.queue !== name);
+  return holders.map((queue) => redriveMessage(queue, String(record.offset), record.amqp?.properties, row));
 }

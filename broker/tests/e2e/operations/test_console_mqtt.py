@@ -33,7 +33,7 @@ class MqttConsole(ConsoleTestCase):
     def test_every_mqtt_page_is_accessible_and_its_actions_take_effect(self):
         self.open_console(self.node)
         self.navigate("mqtt")
-        self.assert_shows("--enable mqtt")
+        self.assert_shows("No sessions.")
         self.add_clients_and_messages()
 
         cli_json(self.node, "topic create events")

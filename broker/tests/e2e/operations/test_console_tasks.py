@@ -1,4 +1,4 @@
-"""Tests in Chromium that a task can be finished on the page where it starts, and that forms and lists do not mislead."""
+"""Tests in Chromium that a task can be finished where it starts, and that forms and lists do not mislead."""
 
 import json
 import re
@@ -89,6 +89,15 @@ class DeadLetters(TaskTestCase):
         self.run_action("Redrive offset 7 of dead")
         self.assertEqual(self.drain("invoices"), ["twin", "bill 57", "bill 58", "bill 7"])
         self.assertEqual(self.drain("dead"), [body for at, body in enumerate(bodies) if at not in (1, 7, 57, 58)])
+
+    def test_message_without_an_origin_is_moved_to_a_queue_that_the_user_names(self):
+        self.reject([])
+        for body in "ab":
+            self.amqp.basic_publish("", "dead", body)
+        self.open_page(amqp_route("queues", "/", "dead"))
+        self.press("Peek")
+        self.run_action("Move offset 1 of dead", to="invoices")
+        self.assertEqual((self.drain("invoices"), self.drain("dead")), (["b"], ["a"]))
 
     def test_cli_redrives_the_listed_dead_letter_of_every_kind_of_queue(self):
         quorum = {"arguments": {"x-queue-type": "quorum"}}
@@ -229,10 +238,10 @@ class Searches(TaskTestCase):
         with self.page.expect_response(lambda reply: "eu.ord" in (reply.request.post_data or "")):
             self.page.get_by_label("Filter All topics").evaluate("(box) => { box.value = 'eu.ord'; box.oninput(); }")
         expect(self.page.locator("main:not([aria-busy]) tbody tr")).to_contain_text(["EU.Orders"])
-        for name, route in (("orders", "topics/orders"), ("Orders", "groups/Orders")):
+        for name in ("orders", "Orders"):
             self.page.keyboard.press("Control+k")
             self.page.keyboard.type(name + "\n")
-            self.page.wait_for_url(f"**/#/{route}")
+            expect(self.page.locator("h1")).to_have_text(name)
 
 
 class Forms(TaskTestCase):
@@ -268,10 +277,14 @@ class Forms(TaskTestCase):
             self.page.screenshot(path=CACHE / f"screenshots/tasks-declare-error-{name}.png")
             self.page.keyboard.press("Escape")
 
-    def test_empty_mqtt_page_does_not_ask_to_enable_a_running_listener(self):
-        self.open_page("mqtt")
+    def test_empty_mqtt_page_asks_to_enable_mqtt_only_if_it_is_off(self):
+        self.open_page("overview")
+        self.assert_shows("Nothing needs attention.")
+        self.navigate("mqtt")
         self.assert_shows("No sessions.")
         expect(self.page.locator("main")).not_to_contain_text("--enable")
+        self.page.goto(f"http://{self.start_node({'console.listener.name': 'PLAINTEXT'}).admin_address}/#/mqtt")
+        self.assert_shows("--enable mqtt")
 
     def test_misleading_user_names_are_refused_unless_the_user_exists(self):
         self.open_page("users")

@@ -49,6 +49,13 @@ class DeadLetters(BrokerTest):
 
 @corelane_only
 class Redrive(DeadLetters):
+    def test_one_message_is_selected_by_its_record(self):
+        self.kill("abc")
+        record = self.broker.json("queue", "dead-letters", self.work)["dead_letters"][1]["record"]
+        self.assertEqual(self.redrive("--record", record)["redriven"], 1)
+        self.assert_fails("has no ready message", "redrive", "--queue", self.dead, "--record", record)
+        self.assertEqual((self.bodies(self.work), self.bodies(self.dead)), ("b", "ac"))
+
     def test_messages_return_only_to_their_queue_with_their_address(self):
         other = self.declare()
         self.amqp.queue_bind(other, self.work)
