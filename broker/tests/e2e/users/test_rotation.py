@@ -1,6 +1,7 @@
 """Rotates a password on three nodes with TLS, while a producer and the clients of every protocol keep logging in."""
 
 import contextlib
+import functools
 import socket
 import ssl
 import threading
@@ -9,7 +10,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 import pika
-from confluent_kafka import Producer
+from confluent_kafka import KafkaError, Message, Producer
 
 from testkit import amqp10, raw_mqtt, raw_stomp
 from testkit.cases import ClusterTest
@@ -32,7 +33,10 @@ def with_tls(stream: socket.socket) -> ssl.SSLSocket:
 
 class Rotation(ClusterTest):
     secure, protocols = True, (*AMQP_PROTOCOLS, "MQTT", "STOMP")
-    settings = {"sasl.enabled.mechanisms": "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512", "connection.failed.authentication.delay.ms": 0}
+    settings = {
+        "sasl.enabled.mechanisms": "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512",
+        "connection.failed.authentication.delay.ms": 0,
+    }
 
     def setUp(self) -> None:
         super().setUp()
@@ -63,7 +67,8 @@ class Rotation(ClusterTest):
             return False
 
         def amqp_10(node: Node) -> bool:
-            with (connection := amqp10.Connection(node.amqp_port, secure=True)).socket, contextlib.suppress(amqp10.Ended):
+            connection = amqp10.Connection(node.amqp_port, secure=True)
+            with connection.socket, contextlib.suppress(amqp10.Ended):
                 connection.login(user, password)
                 return True
             return False
@@ -87,7 +92,8 @@ class Rotation(ClusterTest):
             "STOMP": stomp,
             "management": lambda node: self.request("GET", "whoami", node=node, auth=(user, password)).ok,
         }
-        return {f"{name} on {node.port}": attempt(node) for node in self.broker.nodes for name, attempt in attempts.items()}
+        nodes = self.broker.nodes
+        return {f"{name} on {node.port}": attempt(node) for node in nodes for name, attempt in attempts.items()}
 
     def await_valid(self, password: str) -> None:
         eventually(lambda: all(self.logins(password).values()))
@@ -102,14 +108,21 @@ class Rotation(ClusterTest):
         self.assertEqual(len(set(leaders)), 3)
         errors, sent, is_done = [], [], threading.Event()
 
+        def on_error(error: KafkaError) -> None:
+            if "auth" in error.str().lower():
+                errors.append(error)
+
+        def on_delivery(error: KafkaError | None, _: Message) -> None:
+            if error:
+                errors.append(error)
+
         def start_producer(password: str) -> Producer:
             login = {"sasl.username": self.user, "sasl.password": password}
-            on_error = lambda error: errors.append(error) if "auth" in error.str().lower() else None
             return Producer(self.broker.kafka_config() | login | {"error_cb": on_error, "log_level": 0})
 
         def send(producer: Producer, partition: int) -> None:
             sent.append(value := str(len(sent)))
-            producer.produce(topic, value, partition=partition, on_delivery=lambda error, _: error and errors.append(error))
+            producer.produce(topic, value, partition=partition, on_delivery=on_delivery)
             self.assertEqual((producer.flush(TIMEOUT), errors), (0, []))
 
         def keep_logging_in() -> None:
@@ -122,7 +135,7 @@ class Rotation(ClusterTest):
             background = pool.submit(keep_logging_in)
             try:
                 # The change falls between the two round trips of this login.
-                rotate = lambda: self.set_password(NEW, "--keep-old")
+                rotate = functools.partial(self.set_password, NEW, "--keep-old")
                 self.assertEqual(kafka_client(self.broker.nodes[0]).scram(self.user, OLD, mid_exchange=rotate)[0], 0)
                 self.await_valid(NEW)
                 for number in range(60):
