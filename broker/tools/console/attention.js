@@ -68,7 +68,8 @@ export function attentionPanel() {
       node.show(status);
     };
     const notes = [
-      !rows.length && (missing.length ? "No symptom was reported." : "Nothing needs attention."),
+      !rows.length && status.health === "healthy" && !missing.length && "Nothing needs attention.",
+      status.health === "unavailable" && "The backlogs in unavailable partitions are missing or old.",
       omitted > 0 && `Entries that are not listed: ${count(omitted)}.`,
       ...missing.map((id) => `The report of node ${id} is missing.`),
     ];
@@ -92,14 +93,19 @@ export const backlogTable = () =>
   table(
     "Largest backlogs",
     [{ key: "name", show: labeledLink }, PROTOCOL_COLUMN, { key: "messages", bar: true }, "lag_seconds", "consumers"],
-    { empty: "No messages are waiting.", narrow: ["messages", "lag_seconds"] },
+    { empty: "No backlog was reported.", narrow: ["messages", "lag_seconds"] },
   );
 
-/** Returns a chart of a backlog in messages and seconds. `show(history)` takes the array that `--history` prints. */
+/**
+ * Returns a chart of a backlog in messages and seconds. `show(history, isKnown)` takes the array that `--history` prints,
+ * and whether the current backlog is known. The history lacks the partitions that could not be measured.
+ */
 export function backlogChart(title = "Backlog") {
   const node = chart(title, ["Messages", "Time lag"], [count, seconds]);
   const showSamples = node.show;
-  node.show = (history) =>
-    showSamples((history ?? []).map((point) => ({ at: point.at_ms, values: [point.messages, point.lag_seconds] })));
+  node.show = (history, isKnown = true) => {
+    const samples = (history ?? []).map((point) => ({ at: point.at_ms, values: [point.messages, point.lag_seconds] }));
+    showSamples(isKnown ? samples : samples.map((it, index) => (index < samples.length - 1 ? it : { ...it, values: [] })));
+  };
   return node;
 }

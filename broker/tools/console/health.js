@@ -5,7 +5,7 @@ import { h, patch, route } from "./view.js";
 const CLASSES = { healthy: "good", degraded: "warning", unavailable: "bad", unknown: "warning" };
 const capitalize = (text) => text[0].toUpperCase() + text.slice(1);
 
-export const healthLabel = (health) => h("span", { class: CLASSES[health] }, capitalize(health));
+export const healthLabel = (health) => h("span", { class: `verdict ${CLASSES[health]}` }, capitalize(health));
 
 /**
  * Returns a panel that is hidden while the cluster is healthy. `show` takes the `health` and `problems`

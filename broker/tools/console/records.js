@@ -261,8 +261,17 @@ export function records(name) {
   let queues = [];
   const list = recordTable(format, () => queues);
   let [query, found, progress, isContinuing, isStopped] = [formValues(form), [], null, false, false];
+  /** The offsets of the topic when the first page was loaded, or null after any other search. */
+  let loadedOffsets = null;
+  /** Returns whether the list shows the newest records of the topic, which it then keeps doing. */
+  const isLive = () => loadedOffsets !== null && !list.query().page && !list.query().text && !list.query().sortKey;
 
-  const draw = () => list.show(found.map((record) => ({ ...toRow(record), ...previews(record, format()) })));
+  function draw() {
+    // Until a search has reported, an empty list would claim that nothing matches.
+    list.hidden = !status.textContent;
+    commandText.textContent = commandLine(searchCommand(name, query));
+    list.show(found.map((record) => ({ ...toRow(record), ...previews(record, format()) })));
+  }
   function search(following) {
     const { from, until, order, hidden, key } = form.elements;
     if (following) [from.value, until.value, order.value, hidden.checked] = ["", "", NEWEST, false];
@@ -271,6 +280,9 @@ export function records(name) {
     list.reset();
     history.replaceState(null, "", searchRoute(name, formValues(form)));
     [query, follow.ariaPressed] = [{ ...formValues(form), following }, following];
+    // The earlier rows must not pass for matches if this search fails.
+    [found, isContinuing, loadedOffsets, more.hidden, status.textContent] = [[], false, null, true, ""];
+    draw();
     dispatchEvent(new Event("changed"));
     return false;
   }
@@ -278,7 +290,7 @@ export function records(name) {
   follow.onclick = () => (query.following ? (follow.ariaPressed = query.following = false) : search(true));
   stop.onclick = () => (isStopped = true);
   more.onclick = () => {
-    isContinuing = true;
+    [isContinuing, loadedOffsets] = [true, null];
     dispatchEvent(new Event("changed"));
   };
   form.elements.format.oninput = draw;
@@ -309,27 +321,31 @@ export function records(name) {
   }
   async function refresh(read, topic) {
     queues = topic.amqp_queue == null ? [] : [{ vhost: topic.amqp_vhost, name: topic.amqp_queue }];
+    const offsets = topic.partitions.map(({ start, end }) => `${start}-${end}`).join();
+    if (offsets === loadedOffsets) return;
+    const isNarrowed = query.order === OLDEST || [...CONDITIONS, "from", "until", "hidden"].some((name) => query[name]);
+    const [wasLive, staysLive] = [isLive(), !isContinuing && !isNarrowed && !query.following];
     if (!isContinuing) [found, progress] = [[], { scanned: 0, matched: 0, bytes: 0 }];
     if (found.length >= LOADED_RECORDS_MAX || progress.bytes >= LOADED_BYTES_MAX) [found, progress.bytes] = [[], 0];
-    commandText.textContent = commandLine(searchCommand(name, query));
-    if (!isContinuing && !query.following) {
+    if (!isContinuing && !query.following && !wasLive) {
       status.textContent = "";
       draw();
     }
-    [isContinuing, isStopped, more.hidden] = [false, false, true];
+    [isContinuing, isStopped, more.disabled] = [false, false, true];
     try {
       let wanted = PAGE_RECORDS - (await step(read, PAGE_RECORDS));
       while (wanted > 0 && progress.cursor && progress.bytes < LOADED_BYTES_MAX && !isStopped && !query.following) {
         stop.hidden = false;
         wanted -= await step(read, wanted);
       }
+      if (staysLive) loadedOffsets = offsets;
     } finally {
-      [stop.hidden, more.hidden] = [true, !progress.cursor || query.following];
+      [stop.hidden, more.hidden, more.disabled] = [true, !progress.cursor || query.following, false];
     }
   }
   return {
     parts: [h("section", {}, form, commandText, h("div", { class: "bar" }, status, stop, more)), list],
     refresh,
-    isPaused: () => !query.following,
+    isPaused: () => !query.following && !isLive(),
   };
 }

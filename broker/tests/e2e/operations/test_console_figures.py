@@ -45,7 +45,7 @@ class Counts(FiguresTestCase):
         for partition in (1, 2):
             cli_json_lines(node, f"produce orders -p {partition}", "order\n" * 500)
         self.open_console(node)
-        expect(self.page.locator(".entry", has_text="billing")).to_contain_text("1,000")
+        expect(self.page.locator(".entry", has_text="billing")).to_contain_text("No consumer for 1000 messages")
         self.navigate("groups/billing")
         self.assert_tile("Lag", "1,000")
         expect(self.rows("Partitions")).to_have_count(3)
@@ -190,6 +190,7 @@ class Outages(FiguresTestCase):
         self.assertEqual((code, "nothing needs attention" in output), (4, False), output)
         self.navigate("groups/billing")
         self.assert_tile("Lag", "–")
+        self.assert_shows("Messages –")
         self.check_accessibility("figures-unknown-lag")
 
         nodes[2].broker.spawn()
@@ -237,6 +238,7 @@ class Outages(FiguresTestCase):
         self.page.locator("[name=value]").fill("order-499.")
         self.press("Search")
         expect(self.rows("Records")).to_have_count(0)
+        expect(self.page.get_by_text("No records.")).to_be_hidden()
         self.check_accessibility("figures-search-down")
         node.broker.start()
         await_ready([node])
@@ -256,7 +258,7 @@ class Users(FiguresTestCase):
     def test_login_returns_when_the_credentials_stop_working(self) -> None:
         node = self.start_node(WITH_ACLS)
         self.open_console(node)
-        for user, change in (("rita", "password rita"), ("dan", "disable dan -y"), ("del", "delete del -y")):
+        for user, change in (("rita", "password rita"), ("dan", "disable dan"), ("del", "delete del")):
             cli_json_lines(node, f"user create {user} --password-file {PASSWORD_FILE}")
             self.log_in_with_password(user)
             cli_json_lines(node, f"user {change}")
@@ -288,10 +290,9 @@ class Users(FiguresTestCase):
             self.check_accessibility(f"figures-few-rights-{page}")
 
     def test_topic_grant_lists_the_queues_that_it_reaches(self) -> None:
-        node = self.start_amqp_node()
+        node = self.start_node(WITH_ACLS | NO_LOGIN)
         for queue in ("shop-orders", "payroll"):
-            self.channel().queue_declare(queue, durable=True)
-        cli_json_lines(node, f"user create ann --password-file {PASSWORD_FILE}")
+            cli_json_lines(node, f"queue create {queue} --type quorum")
         cli_json_lines(node, "user grant ann read --topic shop- --prefix")
         self.open_console(node)
         self.navigate("users/ann")
