@@ -442,7 +442,15 @@ const USERS: &[Endpoint] = &[
         command: "user password",
         summary: "Change the password of a user",
         response: "Message",
-        parameters: &[USER, PASSWORD],
+        parameters: &[USER, PASSWORD, option("keep_old", Boolean, "Keeps the present password valid too.")],
+    },
+    Endpoint {
+        id: "discardOldPassword",
+        route: "DELETE /v1/users/{user}/old-password",
+        command: "user password --discard-old",
+        summary: "Revoke the old password of a user",
+        response: "Message",
+        parameters: &[USER],
     },
     Endpoint {
         id: "disableUser",

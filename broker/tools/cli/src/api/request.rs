@@ -95,7 +95,7 @@ impl<'a> Route<'a> {
         let words = self.endpoint.command.split(' ').chain(options).chain(["--"]).chain(positionals);
         let mut command = Args::parse_words(words)?.command.ok_or("the endpoint has no command")?;
         if let Command::User(noun) = &mut command
-            && let UserCommand::Create(args) | UserCommand::Password(args) = &mut noun.verb
+            && let UserCommand::Create(args) | UserCommand::Password { args, .. } = &mut noun.verb
         {
             args.password = line.password;
         }
