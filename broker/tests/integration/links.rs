@@ -243,6 +243,8 @@ fn failover_keeps_a_committed_transaction_whose_marker_is_not_stable() {
     first.commit_transaction(TIMEOUT).unwrap();
     pair.link("");
     pair.await_status(|status| status["lag"] == 2);
+    let preview = pair.new.ok("link failover old --dry-run");
+    assert!(preview.contains("1 topic for good, and give up 2 uncopied records"), "{preview}");
     pair.source.nodes[0].pause();
     assert_eq!(pair.new.json("link failover old")["topics"][0]["lag"], 2);
     pair.source.nodes[0].resume();

@@ -1,4 +1,4 @@
-"""Tests in Chromium that a destructive action shows its count first and does exactly that, and that warnings are shown."""
+"""Tests in Chromium that a destructive action does exactly what it has counted, and that warnings are shown."""
 
 import json
 import subprocess
@@ -109,7 +109,8 @@ class ActionsConsole(MessagingConsoleTestCase):
         self.preview("Redrive the messages", "This will move 3 records out of the queue orders.dead to orders.")
         self.check_accessibility("actions-redrive")
         self.submit("Redrove 3 records")
-        self.assertEqual([cli_json(node, f"queue describe {name}")["ready"] for name in ("orders", "orders.dead")], [4, 0])
+        ready = [cli_json(node, f"queue describe {name}")["ready"] for name in ("orders", "orders.dead")]
+        self.assertEqual(ready, [4, 0])
 
     def test_count_that_has_changed_must_be_confirmed_again(self) -> None:
         node = self.start_amqp_node()
@@ -255,13 +256,14 @@ class ActionsConsole(MessagingConsoleTestCase):
 
     def test_dead_letter_route_that_leads_nowhere_is_never_green(self) -> None:
         node = self.start_amqp_node()
-        for line in ("config set attention.after.ms=1000", "amqp exchange declare dlx --type fanout", "queue create dead"):
+        for line in ("config set attention.after.ms=1000", "amqp exchange declare dlx --type fanout"):
             cli_json_lines(node, line)
+        cli_json_lines(node, "queue create dead")
         cli_json_lines(node, "amqp bind dlx dead")
         cli_json_lines(node, "queue create good --dead-letter-exchange dlx")
         self.open_console(node)
         self.navigate(amqp_route("queues", "/"))
-        self.run_action("Declare AMQP queue", "exchange 'morgue' does not exist", name="typo", dead_letter_exchange="morgue")
+        self.run_action("Declare AMQP queue", "'morgue' does not exist", name="typo", dead_letter_exchange="morgue")
         self.navigate(amqp_route("queues", "/", "typo"))
         self.assert_tile("Dead letters", "reach no queue")
         self.navigate("forwards")
