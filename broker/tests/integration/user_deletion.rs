@@ -43,7 +43,10 @@ fn next_user_inherits_only_denials() {
 fn acls_of_all_users_outlive_a_user_named_like_their_wildcard() {
     let cluster = Cluster::secure(1, &[]);
     let admin = cluster.cli_as("admin");
-    for line in ["user create *", "acl allow * read --topic news", "user delete *"] {
+    // Only an import or an earlier release creates such a user.
+    let user = serde_json::json!({ "name": "*", "password_hash": "A".repeat(48), "tags": [] });
+    admin.ok_with_input("amqp definitions import", &serde_json::json!({ "users": [user] }).to_string());
+    for line in ["user password *", "acl allow * read --topic news", "user delete *"] {
         admin.ok(line);
     }
     assert!(may_read(&admin, "bob", "news"));

@@ -171,8 +171,8 @@ function confirmAction(name, title, spec) {
   }
   function showOutcome({ code, stderr, values }) {
     errorBox.textContent = code === 0 ? "" : code == null && hasRun ? `${stderr} ${OUTCOME_UNKNOWN}` : stderr;
-    if (code !== 0) return report || outcome.replaceChildren(...(values ?? []).flatMap(renderResult));
-    if (!report) outcome.replaceChildren(...(isDryRun() ? [] : values.flatMap(renderResult)));
+    if (code !== 0) return report || outcome.replaceChildren(...(values ?? []).flatMap((value) => renderResult(value, true)));
+    if (!report) outcome.replaceChildren(...(isDryRun() ? [] : values.flatMap((value) => renderResult(value))));
     if (isDryRun()) {
       updateCommand(values.flat().filter((item) => !item.message));
       if (!report) outcome.append(...plannedChanges(preview, previewRows));
@@ -212,7 +212,9 @@ function confirmAction(name, title, spec) {
   };
 }
 
-function renderResult({ message, password }) {
-  if (password) return [h("p", {}, "Copy the password now. It will not be shown again:"), h("pre", {}, password)];
+function renderResult({ message, password }, hasFailed) {
+  // The command prints a password before it sets it.
+  const advice = hasFailed ? "The command failed. If it set a password first, that is:" : "Copy the password now. It will not be shown again:";
+  if (password) return [h("p", {}, advice), h("pre", {}, password)];
   return message ? [h("p", { class: "good" }, `Done: ${message}.`)] : [];
 }
