@@ -8,6 +8,7 @@ mod search;
 
 use std::rc::Rc;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use broker_controller::command::CommandError;
 use broker_metadata::access::audit::{self, Subject};
 use broker_metadata::topic_name::MQTT_RETAINED_TOPIC;
@@ -216,13 +217,15 @@ fn subscription_row(subscription: &Subscription) -> api::Subscription {
 fn retained_row(publication: &Publication, filter: &str) -> RetainedMessage {
     let bytes_max = if filter.contains(['+', '#']) { PREVIEW_BYTES_MAX } else { SINGLE_PREVIEW_BYTES_MAX };
     let payload = &publication.payload;
+    let preview = &payload[..payload.len().min(bytes_max)];
     RetainedMessage {
         topic: publication.topic.clone(),
         qos: publication.qos as u8,
         size_bytes: payload.len(),
         expires_in_ms: remaining_ms(publication.expires_at_ms),
         client_id: publication.origin.client_id.clone(),
-        preview: String::from_utf8_lossy(&payload[..payload.len().min(bytes_max)]).into_owned(),
+        preview: String::from_utf8_lossy(preview).into_owned(),
+        preview_base64: str::from_utf8(preview).is_err().then(|| BASE64_STANDARD.encode(preview)),
     }
 }
 
