@@ -3,7 +3,7 @@
 
 /** While a request is pending, the node is probed at this interval. A command may take much longer. */
 const PROBE_INTERVAL_MS = 2000;
-/** How long the node may take to answer a probe. A change gets longer, because giving up can interrupt it. */
+/** How long the node may take to respond to a probe. A change gets longer, because giving up can interrupt it. */
 const [PROBE_TIMEOUT_MS, CHANGE_PROBE_TIMEOUT_MS] = [5000, 20_000];
 
 /** The failure of a request to which the node gave no response. */
@@ -60,7 +60,7 @@ export async function logOut() {
 /** The pending probes, by their timeout. Requests share them, because a browser opens only six connections. */
 const probes = new Map();
 
-/** Returns whether the node answers in time. */
+/** Returns whether the node responds in time. */
 function probe(timeoutMs) {
   if (!probes.has(timeoutMs)) {
     const response = fetch("console/about", { signal: AbortSignal.timeout(timeoutMs) }).then((it) => it.text());
@@ -70,7 +70,7 @@ function probe(timeoutMs) {
   return probes.get(timeoutMs);
 }
 
-/** Sends a request and returns the body of its response. It waits only as long as the node answers probes. */
+/** Sends a request and returns the body of its response. It waits only as long as the node responds to probes. */
 async function send(path, { signal, isChange, ...init }) {
   const [token, watchdog] = [session.login?.token, new AbortController()];
   const timer = setInterval(async () => {

@@ -216,7 +216,7 @@ class Outages(FiguresTestCase):
         self.page.route("**/console/call", lambda route: held.append(route) if is_slow else route.continue_())
         expect(self.old_note()).to_be_visible()
         self.check_accessibility("figures-slow")
-        # The node answers probes, so the console must not give up after their timeout.
+        # The node responds to probes, so the console must not give up after their timeout.
         self.page.wait_for_timeout(6000)
         expect(self.page.locator("main .error")).to_have_text("", timeout=1)
         is_slow = False
