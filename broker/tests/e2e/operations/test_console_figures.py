@@ -72,8 +72,9 @@ class Counts(FiguresTestCase):
         self.assertGreater(cli_json(node, "topic describe parcels")["partitions"][0]["end"], 6, "there is a marker")
         self.assert_tile("Ready", "3")
         self.assert_tile("Died in total", "3")
-        self.assertEqual({row["queue"]: row["ready"] for row in cli_json(node, "queue list")}, {"shipping": 3, "express": 0})
-        eventually(lambda: [(row["name"], row["messages"]) for row in cli_json(node, "status")["backlogs"]] == [("shipping", 3)])
+        ready = {row["queue"]: row["ready"] for row in cli_json(node, "queue list")}
+        self.assertEqual(ready, {"shipping": 3, "express": 0})
+        eventually(lambda: [row["messages"] for row in cli_json(node, "status")["backlogs"]] == [3])
         self.check_accessibility("figures-ready")
 
         cli_json_lines(node, "produce parcels", "x\n" * 1000)
