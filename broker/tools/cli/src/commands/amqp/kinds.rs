@@ -77,6 +77,7 @@ pub(super) const QUEUE: Kind = Kind {
         ("redelivery_delay", "redelivery_delay"),
         ("jms", "jms"),
         ("durable", "durable"),
+        ("protected", "protected"),
         ("durability", "durability"),
         ("replication", "replication"),
         ("auto_delete", "auto_delete"),
