@@ -5,11 +5,13 @@ use broker_config::topic_config::{self, MIRROR_SOURCE, Overrides};
 use broker_controller::commands::alter_client_quotas::{CLIENT_ID, USER};
 use broker_metadata::client_quotas::EntityPart;
 use broker_metadata::image::{MetadataImage, Topic};
+use broker_metadata::messaging::arguments::RESTORED_COPY;
 use broker_metadata::messaging::exchange::SYSTEM_DELAYS;
 use broker_metadata::messaging::queue::GROUP_PREFIX;
 use broker_metadata::records::acl::Acl;
 use broker_metadata::records::messaging::MessagingRecord;
 use broker_metadata::topic_name::TRANSACTIONS_TOPIC;
+use wire::amqp::Table;
 use wire::kafka::{Str, Uuid};
 
 use super::access::{GrantDefinition, Owner};
@@ -90,9 +92,13 @@ pub(crate) fn all<'a>(
 }
 
 /// Returns the JSON text of each definition for a file.
-pub(crate) async fn to_lines(image: &MetadataImage) -> Result<Vec<String>> {
+pub(crate) async fn to_lines(image: &MetadataImage, has_old_passwords: bool) -> Result<Vec<String>> {
     let (mut lines, mut bytes) = (Vec::new(), 0);
-    for definition in all(image, Purpose::File) {
+    for mut definition in all(image, Purpose::File) {
+        if has_old_passwords && let Definition::User(user) = &mut definition {
+            user.old_scram =
+                image.users().passwords(&user.name).filter_map(|it| it.old.as_ref()).map(scram).collect();
+        }
         let line = serde_json::to_string(&definition).map_err(failed)?;
         bytes += line.len();
         if bytes > EXPORT_BYTES_MAX {
@@ -112,6 +118,12 @@ pub(crate) fn topic_defaults(image: &MetadataImage) -> Overrides {
         let value = |name| Some(layers.candidates(topic_config::find(name)?).first()?.scaled()?.into_owned());
         PRESERVED_DEFAULTS.into_iter().filter_map(|name| Some((name.to_owned(), value(name)?))).collect()
     })
+}
+
+/// Removes the argument of a queue that no declaration may have.
+fn declarable(arguments: Vec<u8>) -> Vec<u8> {
+    let mut table = Table::decode(&arguments).unwrap_or_default();
+    if table.remove(RESTORED_COPY).is_some() { table.to_bytes() } else { arguments }
 }
 
 fn topic(image: &MetadataImage, topic: &Topic, purpose: Purpose<'_>) -> Option<Definition> {
@@ -148,19 +160,23 @@ fn quotas(image: &MetadataImage) -> impl Iterator<Item = Definition> {
     })
 }
 
-fn user(image: &MetadataImage, name: &str) -> Definition {
-    let scram = image.users().credentials(name).map(|credential| ScramDefinition {
+fn scram(credential: &wire::scram::Credential) -> ScramDefinition {
+    ScramDefinition {
         mechanism: credential.hash.name().to_owned(),
         iterations: credential.iterations,
         salt: BASE64.encode(&credential.salt),
         stored_key: BASE64.encode(&credential.stored_key),
         server_key: BASE64.encode(&credential.server_key),
-    });
+    }
+}
+
+fn user(image: &MetadataImage, name: &str) -> Definition {
     let attributes = image.messaging().user(name);
     let hash = attributes.and_then(|attributes| attributes.password_hash.as_ref());
     Definition::User(UserDefinition {
         name: name.to_owned(),
-        scram: scram.collect(),
+        scram: image.users().credentials(name).map(scram).collect(),
+        old_scram: Vec::new(),
         disabled: image.is_disabled(name),
         tags: attributes.map(|attributes| attributes.tags.clone()),
         password_hash: hash.map(|(algorithm, hash)| (algorithm.clone(), BASE64.encode(hash))),
@@ -227,7 +243,7 @@ fn messaging(image: &MetadataImage, record: MessagingRecord, purpose: Purpose<'_
             kind: queue.kind,
             durable: queue.is_durable,
             auto_delete: queue.is_auto_delete,
-            arguments: BASE64.encode(queue.arguments),
+            arguments: BASE64.encode(if is_backup { queue.arguments } else { declarable(queue.arguments) }),
             owner: None,
             stored: is_backup.then_some(StoredQueue {
                 id: queue.id,

@@ -13,7 +13,7 @@ use crate::create::cut::{self, Deferring, Wanted};
 use crate::create::upload;
 use crate::error::{Result, failed};
 use crate::job::{Job, JobSlot, Report};
-use crate::restore::groups::SetOffsets;
+use crate::restore::groups::{HasGroup, SetOffsets};
 use crate::{restore, state};
 
 broker_operations::operations! {
@@ -63,6 +63,7 @@ pub(crate) fn register(context: &Context) {
     context.operations.serve_peers(bind(&slot, resume_commits));
     context.operations.serve_peers(bind(&slot, poll_upload));
     context.operations.serve_peers(bind(&slot, poll_fill));
+    context.operations.serve_peers(has_group);
     context.operations.serve_peers(set_offsets);
 }
 
@@ -105,6 +106,10 @@ async fn poll_fill(slot: JobSlot, context: Rc<Context>, request: Fill) -> Reply<
     let job = Job::find(&slot, &running).unwrap_or_else(|| Job::begin(&context, &slot, running));
     // After a failure, the next call starts a new job.
     Ok(job.poll(restore::fill::run(context, Rc::clone(&job))).inspect_err(|_| drop(slot.take()))?)
+}
+
+async fn has_group(caller: Caller, request: HasGroup) -> Reply<bool> {
+    Ok(restore::groups::has_group(&caller.context, request).await?)
 }
 
 async fn set_offsets(caller: Caller, request: SetOffsets) -> Reply<Option<String>> {

@@ -22,6 +22,15 @@ use crate::limits::PAGE_ITEMS;
 
 broker_operations::operations! {
     "backup/offsets": SetOffsets => Option<String>;
+    "backup/group": HasGroup => bool;
+}
+
+/// Asks whether a group exists.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct HasGroup {
+    pub(super) group: String,
+    /// The group's partition of `__consumer_offsets`.
+    pub(super) partition: i32,
 }
 
 /// Sets the offsets of a group. The response is the reason why the group keeps its own.
@@ -46,6 +55,16 @@ pub(super) struct Positions {
     pub(super) topics: BTreeMap<String, Vec<(i32, i64, String)>>,
     /// The name in the backup of a topic that has got another.
     pub(super) original: Option<String>,
+}
+
+/// Serves [`HasGroup`].
+pub(crate) async fn has_group(context: &Context, HasGroup { group, partition }: HasGroup) -> Result<bool> {
+    let found = async {
+        let runtime = context.groups.get(partition).ok_or(ErrorCode::NotCoordinator)?;
+        runtime.confirm_leadership(reactor::now()).await?;
+        runtime.with_coordinator(|groups, _| groups.has_group(&group))
+    };
+    found.await.map_err(|code| failed(format!("Looking up group '{group:.255}' failed with {code}.")))
 }
 
 /// Serves [`SetOffsets`].

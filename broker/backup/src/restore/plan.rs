@@ -179,12 +179,18 @@ impl Plan {
         Ok(Decision { records, response: Outcome::Created })
     }
 
-    /// Returns a topic with the name that it gets. A copy under another name is not protected.
+    /// Returns a topic with the name that it gets. A copy under another name is not protected, and keeps its records
+    /// until it is deleted, because it lacks the readers that kept them in the original.
     fn rename(&self, topic: &TopicDefinition) -> TopicDefinition {
         let mut topic = topic.clone();
         if let Some((_, name)) = &self.arguments.renamed {
             topic.name.clone_from(name);
             topic.configs.remove(DELETION_PROTECTION);
+            topic.configs.remove("message.ttl.ms");
+            topic.configs.extend(["retention.ms", "retention.bytes"].map(|name| (name.into(), "-1".into())));
+            if !topic.stored.is_some_and(|stored| stored.is_queue) {
+                topic.configs.remove("retention.consumed");
+            }
         }
         topic
     }

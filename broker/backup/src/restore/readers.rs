@@ -16,7 +16,7 @@ use broker_coordinator::share::replay::Replay;
 use broker_coordinator::{PERMANENT, Record, partition_for};
 use broker_features::queue::saved::SavedQueues;
 use broker_metadata::image::Topic;
-use broker_metadata::messaging::arguments::SOURCE;
+use broker_metadata::messaging::arguments::{RESTORED_COPY, SOURCE};
 use broker_metadata::messaging::queue::{self, GROUP_PREFIX};
 use broker_metadata::topic_name::{self, OFFSETS_TOPIC, SHARE_TOPIC};
 use broker_metadata::view::POP_QUEUE_PREFIX;
@@ -27,7 +27,7 @@ use wire::amqp::Table;
 use wire::kafka::Uuid;
 use wire::kafka::record_batch::{Batch, Batches};
 
-use super::groups::{Positions, SetOffsets};
+use super::groups::{HasGroup, Positions, SetOffsets};
 use super::plan::Plan;
 use super::selection::is_required;
 use crate::admin::Arguments;
@@ -169,6 +169,10 @@ impl<'a> Readers<'a> {
             restored.len()
         );
         self.notes.insert(0, summary);
+        if let Some((_, name)) = &self.driver.arguments.renamed {
+            self.notes
+                .push(format!("'{name}' lacks the retention limits of its original; delete it after use"));
+        }
         self.publish_notes().await
     }
 
@@ -220,12 +224,14 @@ impl<'a> Readers<'a> {
                 .push(format!("queue '{name}' in vhost '{vhost}' was left out, because its name is in use"));
             return Ok(None);
         }
+        let mut table = Table::decode(&BASE64.decode(&queue.arguments).map_err(failed)?).map_err(failed)?;
         if !stored.owns_topic {
-            let mut table =
-                Table::decode(&BASE64.decode(&queue.arguments).map_err(failed)?).map_err(failed)?;
             table.set(SOURCE, topic.name.as_str());
-            adapted.arguments = BASE64.encode(table.to_bytes());
         }
+        if arguments.renamed.is_some() {
+            table.set(RESTORED_COPY, true);
+        }
+        adapted.arguments = BASE64.encode(table.to_bytes());
         let [old, new] = [stored.id, id].map(|id| queue::QueueDefinition::group_of(Uuid(id)).to_string());
         self.queue_groups.insert(old, new);
         Ok(Some(adapted))
@@ -346,8 +352,8 @@ impl<'a> Readers<'a> {
         Ok(())
     }
 
-    /// Sends positions to the group's coordinator, and adds the group's settings if it has none. Returns the reason why
-    /// the group keeps its own offsets, if it does.
+    /// Sends positions to the group's coordinator, and adds the group's settings if it does not exist. Returns the reason
+    /// why the group keeps its own offsets, if it does.
     async fn set_offsets(&mut self, group: &str, mut positions: Positions) -> Result<Option<String>> {
         let (driver, context) = (self.driver, &self.driver.context);
         if context.shard.image().offsets_topic().is_none() {
@@ -362,6 +368,19 @@ impl<'a> Readers<'a> {
             coordinator.ok_or_else(|| failed(format!("Group '{group:.255}' has no coordinator.")))?;
         positions.original = driver.arguments.renamed.as_ref().map(|(old, _)| old.clone());
         let is_reset = !driver.arguments.offsets_of.is_empty();
+        let mut settings = self.group_configs.remove(group);
+        let mut has_other_settings = false;
+        // The settings also apply to the group's other topics, where an old filter would discard records.
+        if let Some(Definition::GroupConfig { configs, .. }) = &settings
+            && (image.group_overrides(group).is_some()
+                || driver.call(address, &HasGroup { group: group.to_owned(), partition }).await?)
+        {
+            has_other_settings = image.group_overrides(group) != Some(configs);
+            settings = None;
+        }
+        // The settings come first, because a later attempt finds that the group exists. A reset cannot follow them, since
+        // they may protect the group against it.
+        self.add_settings(settings.take_if(|_| !is_reset)).await?;
         let request = SetOffsets {
             token: driver.operation.token,
             group: group.to_owned(),
@@ -370,13 +389,24 @@ impl<'a> Readers<'a> {
             positions,
         };
         let reason = driver.call(address, &request).await?;
-        let settings = self.group_configs.remove(group).filter(|_| reason.is_none());
-        for outcome in driver.propose(settings.map(|it| import::command(it, Origin::Backup))).await? {
+        if reason.is_none() {
+            self.add_settings(settings).await?;
+            self.notes.extend(has_other_settings.then(|| {
+                format!(
+                    "group '{group:.100}' keeps its current settings, which differ from those in the backup"
+                )
+            }));
+        }
+        Ok(reason)
+    }
+
+    async fn add_settings(&mut self, settings: Option<Definition>) -> Result {
+        for outcome in self.driver.propose(settings.map(|it| import::command(it, Origin::Backup))).await? {
             if let Outcome::Rejected(reason) = outcome {
                 self.notes.push(format!("settings were not restored: {reason:.500}"));
             }
         }
-        Ok(reason)
+        Ok(())
     }
 
     /// Stores the notes with the operation.

@@ -67,6 +67,11 @@ impl<T> GroupCoordinator<T> {
         self.groups.range::<Str, _>((first, Bound::Unbounded)).take(count).map(|(id, _)| id.clone()).collect()
     }
 
+    /// Returns whether a group of any type exists.
+    pub fn has_group(&self, id: &str) -> bool {
+        self.groups.get(id).is_some_and(|group| group.state() != GroupState::Dead)
+    }
+
     /// Returns the members of a group, unless it does not exist or is a share group.
     pub fn membership(&self, id: &Str) -> Option<Membership> {
         let classic = self.groups.get(id).filter(|group| group.state() != GroupState::Dead)?;

@@ -37,6 +37,9 @@ pub const SINGLE_ACTIVE: &str = "x-corelane-single-active";
 pub const COUNTS: &str = "x-corelane-counts";
 /// The Boolean argument of a consumer that may hold several messages of a message group in a JMS queue.
 pub const PIPELINES: &str = "x-corelane-pipelines";
+/// Marks a queue that a restore has added under another name. It has no limits and no dead-letter route, whatever its
+/// other arguments and its policy say. A client cannot set this.
+pub const RESTORED_COPY: &str = "x-corelane-restored-copy";
 
 /// Ten years, the longest time to live and expiry that RabbitMQ accepts.
 const DURATION_MS_MAX: i64 = 315_360_000_000;

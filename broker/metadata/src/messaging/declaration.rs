@@ -69,6 +69,9 @@ impl QueueDeclaration {
         if arguments::is_jms(&self.arguments) {
             policy::check_jms_arguments(queue, &self.arguments)?;
         }
+        if self.arguments.get(arguments::RESTORED_COPY).is_some() {
+            return Err(queue.invalid_argument(arguments::RESTORED_COPY, "only a restore can set it"));
+        }
         let is_permanent = !self.is_exclusive && !self.is_auto_delete;
         let settings = QueueSettings::resolve(vhost, &self.name, kind, &self.arguments, is_permanent)?;
         if is_permanent

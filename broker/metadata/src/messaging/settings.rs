@@ -19,7 +19,7 @@ use crate::access::DEFAULT_EXCHANGE;
 
 const DELIVERY_LIMIT: &str = "x-delivery-limit";
 /// The delivery limit of a quorum queue that has a dead-letter exchange and no limit of its own.
-const DELIVERY_LIMIT_DEFAULT: u16 = 20;
+pub const DELIVERY_LIMIT_DEFAULT: u16 = 20;
 /// The delivery limit of a JMS queue. Like ActiveMQ Artemis, it makes ten deliveries.
 const JMS_DELIVERY_LIMIT_DEFAULT: u16 = 9;
 const JMS_REDELIVERY_DELAY_DEFAULT: RedeliveryDelay = RedeliveryDelay { initial_ms: 250, max_ms: 60_000 };
@@ -128,6 +128,7 @@ impl QueueSettings {
         let sources = Sources { arguments, policy: vhost.queue_policy(name, target).map(AsRef::as_ref) };
         let settings = Self::as_in_rabbitmq(&sources, kind);
         match target {
+            _ if arguments.get(arguments::RESTORED_COPY).is_some() => settings.keeping_all_messages(),
             PolicyTarget::JmsQueue => {
                 let settings = settings.with_jms_defaults(&sources, Some(JMS_DELIVERY_LIMIT_DEFAULT));
                 let uses_default = is_permanent
@@ -142,6 +143,20 @@ impl QueueSettings {
                 ..settings.with_jms_defaults(&sources, None)
             },
             PolicyTarget::Queue(_) | PolicyTarget::Exchange => settings,
+        }
+    }
+
+    fn keeping_all_messages(self) -> Self {
+        Self {
+            message_ttl_ms: None,
+            expires_ms: None,
+            length_max: None,
+            bytes_max: None,
+            delivery_limit: None,
+            dead_letter_exchange: None,
+            dead_letter_routing_key: None,
+            retention: StreamRetention::default(),
+            ..self
         }
     }
 

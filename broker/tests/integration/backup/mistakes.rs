@@ -75,7 +75,9 @@ fn copies_undo_a_trim_and_a_purge_without_touching_the_originals() {
         cli.ok_with_input(&format!("produce {topic}"), records);
     }
     cli.ok("consume orders --group billing --count 1");
-    cli.ok("queue create mail --type quorum");
+    cli.ok("queue create mail.dead");
+    cli.ok("queue create mail --type quorum --dead-letter-exchange amq.direct");
+    cli.ok("amqp bind amq.direct mail.dead");
     cli.ok("amqp bind amq.fanout mail");
     for body in ["x", "y", "z"] {
         cli.ok(&format!("amqp publish --queue mail {body}"));
@@ -104,10 +106,15 @@ fn copies_undo_a_trim_and_a_purge_without_touching_the_originals() {
     assert!(restore(&cli, "--topics orders --as other").contains("'billing' was left as it is"));
     assert_eq!([cli.ok("consume other --exit"), cli.ok("consume orders --exit")], ["a\nb\n", "c\n"]);
 
+    // Neither the original's dead-letter route nor a policy applies to the copy.
+    cli.ok("amqp policy set short restored message-ttl=1 max-length=1 dead-letter-exchange=amq.direct");
     restore(&cli, "--queue mail --as mail-restored");
+    assert!(!cli.ok("backup export").contains("restored-copy"));
+    assert!(cli.fails("queue create forged --arg x-corelane-restored-copy=true").contains("only a restore"));
     cli.ok("amqp publish --exchange amq.fanout new");
     cli.ok("redrive --queue mail-restored --to mail");
     assert_eq!([take(&cli, "mail"), take(&cli, "mail-restored")], ["newyz", ""]);
+    cli.ok("queue delete mail-restored --if-empty -y");
 }
 
 #[test]
@@ -140,4 +147,57 @@ fn group_in_use_is_moved_only_on_request() {
     restore(&cli, "--offsets-of billing --offsets-of workers");
     assert_eq!(cli.ok("consume orders --group billing --count 2"), "b\nc\n");
     assert_eq!(cli.ok("consume orders --share-group workers --count 1"), "c\n");
+}
+
+#[test]
+fn trimmed_records_return_to_their_partitions_from_a_copy_that_does_not_expire() {
+    let bucket = Bucket::new();
+    let cluster = Cluster::with_bucket(1, &bucket, &SETTINGS);
+    let cli = cluster.cli();
+    cli.ok("topic create orders -p 2 -c retention.consumed=true -c retention.bytes=1GiB");
+    cli.ok("queue create workers --topic orders");
+    // Only the queue keeps these old records, and one partition is not that of their key.
+    for partition in 0..2 {
+        let record = |value| format!("{{\"key\":\"k\",\"value\":\"{value}\",\"timestamp\":1700000000000}}\n");
+        let records = ["a", "b", "c"].map(record).concat();
+        cli.ok_with_input(&format!("produce orders -p {partition} --json-lines"), &records);
+    }
+    cli.ok("backup create --cluster");
+    cli.ok("topic trim orders --before 2 -y");
+
+    restore(&cli, "--topics orders --as copy");
+    for (name, value) in [("retention.ms", "-1"), ("retention.bytes", "-1"), ("retention.consumed", "false")]
+    {
+        assert_eq!(cli.json(&format!("config get {name} --topic copy"))[0]["value"], value);
+    }
+    assert_eq!(cli.json("redrive --from copy --to orders --trimmed")["redriven"], 4);
+    cli.ok("topic create narrow -p 1");
+    assert!(cli.fails("redrive --from copy --to narrow --keep-partitions").contains("fewer partitions"));
+    cli.ok("topic create spared -p 2");
+    cli.ok("redrive --from copy --to spared --keep-partitions");
+    for partition in 0..2 {
+        let read = |topic| cli.ok(&format!("consume {topic} -p {partition} --exit"));
+        assert_eq!([read("orders"), read("spared")], ["c\na\nb\n", "c\n"]);
+    }
+    cli.ok("topic delete copy -y");
+}
+
+#[test]
+fn existing_group_keeps_its_settings() {
+    let bucket = Bucket::new();
+    let cluster = Cluster::with_bucket(1, &bucket, &SETTINGS);
+    let cli = cluster.cli();
+    cli.ok("topic create orders other -p 1");
+    cli.ok("queue create workers --topic orders --topic other --filter eu");
+    cli.ok("backup create --cluster");
+    for row in cli.json("config get --group workers").as_array().unwrap() {
+        cli.ok(&format!("config unset {} --group workers", row["setting"].as_str().unwrap()));
+    }
+    let settings = cli.ok("config get --group workers");
+    assert!(!settings.contains("share."), "{settings}");
+    cli.ok("topic delete orders --force -y");
+    for options in ["--topics orders", "--topics orders --offsets-of workers"] {
+        assert!(restore(&cli, options).contains("'workers' keeps its current settings"));
+        assert_eq!(cli.ok("config get --group workers"), settings);
+    }
 }

@@ -68,12 +68,16 @@ fn tombstones_go_to_exactly_the_partitions_that_have_their_keys() {
 }
 
 #[test]
-fn user_that_cannot_read_is_told_that_its_tombstone_may_miss() {
+fn user_that_cannot_read_fails_because_its_tombstone_may_miss() {
     let cluster = Cluster::secure(1, &[]);
     cluster.cli().ok("topic create t -p 3 --config cleanup.policy=compact");
     cluster.cli().ok("user grant alice write --topic t");
-    let printed = notes(&cluster.cli_as("alice"), "produce t -K : --tombstones", "a:\n");
+    let alice = cluster.cli_as("alice");
+    let output = alice.run(&words("produce t -K : --tombstones"), "a:\n");
+    let printed = String::from_utf8(output.stderr).unwrap();
+    assert!(!output.status.success(), "{printed}");
     assert!(printed.contains("NOT deleted") && printed.contains("sent 1 record"), "{printed}");
+    alice.ok_with_input("produce t -K : --tombstones --partition 1", "a:\n");
 }
 
 #[test]
@@ -99,8 +103,8 @@ fn time_range_is_consumed_or_searched_into_another_topic() {
     assert!(cli.fails("consume orders --from 1h --until 2h").contains("earlier than --from"));
 
     cli.ok_with_input("produce orders --json-lines", r#"{"value": 999, "timestamp": 1700000200000}"#);
-    assert!(notes(&cli, &format!("consume orders {range}"), "").contains("--include-late"));
-    assert_eq!(sorted(&format!("orders {range} --include-late")), numbers((100..250).chain([999])));
+    assert!(notes(&cli, &format!("search orders -n 0 {range}"), "").contains("may be incomplete"));
+    assert_eq!(sorted(&format!("orders {range}")), numbers((100..250).chain([999])));
 
     for (options, warning) in [("", "stopped at 100 matches"), ("--key k1", "reverse order")] {
         let records = cli.ok(&format!("search orders {options} --json"));

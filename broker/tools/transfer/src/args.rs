@@ -161,12 +161,10 @@ pub struct ConsumeArgs {
         allow_hyphen_values = true
     )]
     pub from: String,
-    /// Exit before this offset or time, or at the current end if that comes first
+    /// Print only the records before this offset or time, and exit. With a time, the command reads to the current end,
+    /// because timestamps can be out of order
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true, conflicts_with_all = ["group", "share_group"])]
     pub until: Option<String>,
-    /// With a time in --until, read to the end of each partition, for records that arrived over two minutes late
-    #[arg(long, requires = "until")]
-    pub include_late: bool,
     /// Same as --from beginning, for compatibility with kafka-console-consumer
     #[arg(long, hide = true, conflicts_with = "from")]
     pub from_beginning: bool,
@@ -391,6 +389,12 @@ pub struct RedriveArgs {
     /// each dead letter came from]
     #[arg(long, value_name = "NAME", group = "copying")]
     pub to: Option<String>,
+    /// Write each record to the partition of --to that has the same number as its own
+    #[arg(long, group = "copying", requires = "to", conflicts_with = "queue")]
+    pub keep_partitions: bool,
+    /// Undo a trim of --to from a restored copy: append the records before its start offsets to their partitions
+    #[arg(long, group = "copying", requires = "to", conflicts_with = "queue")]
+    pub trimmed: bool,
     /// Skip the records before the position of this share group or consumer group in the source
     #[arg(long, value_name = "GROUP", group = "copying")]
     pub from_group: Option<String>,

@@ -29,7 +29,7 @@ use wire::kafka::metadata::MetadataResponseTopic;
 
 use crate::args::{ConsumeArgs, SearchArgs};
 use crate::format::Format;
-use crate::search::{Bounds, note_unsearched};
+use crate::search::Bounds;
 
 /// How long one round of fetches waits for new records, in total.
 pub(crate) const FETCH_WAIT: Duration = Duration::from_millis(500);
@@ -260,12 +260,11 @@ impl Fetcher {
         let range = SearchArgs {
             from: args.from.clone(),
             until: until.to_owned(),
-            include_late: args.include_late,
+            include_late: true,
             partition: args.partition,
             ..SearchArgs::default()
         };
         let bounds = self.retry_lookup(|cluster, topic| Bounds::resolve(&range, cluster, topic))?;
-        note_unsearched(bounds.unsearched);
         self.positions = bounds.ranges.iter().map(|(partition, range)| (*partition, range.start)).collect();
         let ends = bounds.ranges.iter().map(|(partition, range)| (*partition, range.end)).collect();
         self.printer.bounds = Some(bounds);

@@ -94,7 +94,7 @@ pub fn run(args: &ProduceArgs) -> Result<(), CliError> {
         stats: ProduceStats::default(),
     };
     partitions(&producer.topic, args.partition)?;
-    let outcome = producer.send_input();
+    let outcome = producer.send_input().and_then(|()| producer.tombstones.check_complete(&args.topic));
     let count = &producer.stats;
     progress::stop();
     if output::is_json() {

@@ -104,7 +104,12 @@ fn run_from(args: &RedriveArgs, source: &str) -> Result<(), CliError> {
         return Err(CliError::NotFound(format!("topic {source} does not exist{advice}")));
     }
     if let Some(target) = &args.to {
-        router.retry(|router| router.topic(target))?;
+        let mut partitions = |name: &str| router.retry(|router| Ok(router.topic(name)?.partitions.len()));
+        if partitions(target)? < partitions(source)? && (args.keep_partitions || args.trimmed) {
+            return Err(CliError::Failed(format!(
+                "{target} has fewer partitions than {source}; add them first"
+            )));
+        }
     }
     let selection = Selection::resolve(&mut router, args, source)?;
     let group = checkpoint::group_for(source);

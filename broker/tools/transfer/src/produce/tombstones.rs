@@ -41,6 +41,8 @@ pub(super) struct PendingTombstones {
     bytes: usize,
     /// Whether the topic may be compacted. The first tombstone looks that up.
     may_be_compacted: Option<bool>,
+    /// Whether the user was not allowed to search the topic.
+    is_search_denied: bool,
 }
 
 impl PendingTombstones {
@@ -50,6 +52,17 @@ impl PendingTombstones {
 
     pub(super) fn is_full(&self) -> bool {
         self.bytes >= PENDING_BYTES_MAX
+    }
+
+    /// Fails if tombstones were sent without a search, so that they may have missed values.
+    pub(super) fn check_complete(&self, topic: &str) -> Result<(), CliError> {
+        if !self.is_search_denied {
+            return Ok(());
+        }
+        Err(CliError::AccessDenied(format!(
+            "without the right to read {topic}, each tombstone went only where the Java client would put its key, \
+             and values in other partitions are NOT deleted; repeat the command with that right, or with --partition"
+        )))
     }
 
     /// Returns whether tombstones may delete keys in `topic`. That is assumed if the user may not read its settings.
@@ -81,7 +94,11 @@ impl PendingTombstones {
 
     /// Searches `topic`, and removes and returns the tombstones with their partitions. A key that is not found gets the
     /// one of the topic's `partition_count` that a value would get.
-    pub(super) fn locate(&mut self, topic: &str, partition_count: usize) -> Result<BTreeMap<Vec<u8>, Tombstone>, CliError> {
+    pub(super) fn locate(
+        &mut self,
+        topic: &str,
+        partition_count: usize,
+    ) -> Result<BTreeMap<Vec<u8>, Tombstone>, CliError> {
         self.bytes = 0;
         let by_key = std::mem::take(&mut self.by_key);
         // The brokers can search for one key, with their index if the topic has one.
@@ -107,12 +124,14 @@ impl PendingTombstones {
         match searched {
             Ok(_) if missing == 0 => {}
             Ok(_) => note(&format!("found no record in {topic} for {}", pluralize(missing, "deleted key"))),
-            Err(error) if error.has_code(&[ErrorCode::TopicAuthorizationFailed]) => note(&format!(
-                "without the right to read {topic}, each tombstone goes only where the Java client would put its \
-                 key; values in other partitions are NOT deleted"
-            )),
+            Err(error) if error.has_code(&[ErrorCode::TopicAuthorizationFailed]) => {
+                self.is_search_denied = true
+            }
             Err(error) => {
-                note(&format!("did not send {}, because the search for their keys failed", pluralize(by_key.len(), "tombstone")));
+                note(&format!(
+                    "did not send {}, because the search for their keys failed",
+                    pluralize(by_key.len(), "tombstone")
+                ));
                 return Err(error);
             }
         }

@@ -60,7 +60,7 @@ impl<'a> Copies<'a> {
     pub(super) fn new(args: &'a RedriveArgs, source: &str) -> Self {
         let (batches, batch_limits) = (BTreeMap::new(), BTreeMap::new());
         let origins = OriginReader::for_dead_letters(source, &args.trust_origin);
-        let is_rocketmq = names::dead_letter_group(&names::wire_topic(source)).is_some();
+        let is_rocketmq = !args.trimmed && names::dead_letter_group(&names::wire_topic(source)).is_some();
         Self { args, origins, is_rocketmq, batches, size_bytes: 0, batch_limits }
     }
 
@@ -72,7 +72,9 @@ impl<'a> Copies<'a> {
         partition: i32,
         source: Record,
     ) -> Result<Result<RoutedRecord, Unroutable>, CliError> {
-        let (origin, spread) = (Origin::of(&source), source.offset as usize + partition as usize);
+        // A trimmed dead letter returns as a dead letter.
+        let origin = Origin::of(&source).filter(|_| !self.args.trimmed);
+        let spread = source.offset as usize + partition as usize;
         if let Some(origin) = &origin
             && (self.args.to.is_none() || !dead_letter::has_copy(&source))
             && !self.origins.trusts(router, origin)?
@@ -101,6 +103,9 @@ impl<'a> Copies<'a> {
             to = Some(origin.topic);
         }
         let target = match (&to, origin) {
+            (Some(to), _) if self.args.keep_partitions || self.args.trimmed => {
+                (to.as_str().into(), partition)
+            }
             (Some(to), _) => {
                 let count = router.retry(|router| router.topic(to))?.partitions.len().max(1);
                 let index = record.key.as_ref().map_or(spread % count, |key| partition_of(key, count));
@@ -116,9 +121,8 @@ impl<'a> Copies<'a> {
     /// Adds the copy of a record. Returns `false` if it does not fit, which is never the case for the first.
     pub(super) fn push(&mut self, router: &mut Router, routed: RoutedRecord) -> bool {
         let RoutedRecord { target, record } = routed;
-        let headers =
-            record.headers.iter().filter(|header| !header.key.starts_with(HEADER_PREFIX.as_bytes()));
-        let mut headers: Vec<_> = headers.collect();
+        let mut headers: Vec<_> = record.headers.iter().collect();
+        headers.retain(|header| self.args.trimmed || !header.key.starts_with(HEADER_PREFIX.as_bytes()));
         if self.is_rocketmq {
             headers.retain(|header| header.key != RETRY_TOPIC);
             for envelope in headers.iter_mut().filter(|header| header.key == ENVELOPE_HEADER) {

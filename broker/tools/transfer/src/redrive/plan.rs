@@ -26,7 +26,7 @@ pub(super) struct Plan {
 pub(super) struct Selection {
     /// The partition and offset of `--record`.
     pub(super) record: Option<(i32, i64)>,
-    /// The end offsets of `--cursor`.
+    /// The end offsets of `--cursor` or `--trimmed`.
     ends: Option<BTreeMap<i32, i64>>,
     /// The offsets of `--from-group`.
     group_offsets: BTreeMap<i32, i64>,
@@ -46,6 +46,8 @@ impl Selection {
                 .collect::<Option<_>>()
                 .ok_or(CliError::Usage(invalid.to_owned()))
         });
+        let target = args.to.as_deref().filter(|_| args.trimmed);
+        let ends = ends.or_else(|| Some(trimmed_ends(router, source, target?)));
         let group_offsets = args.from_group.as_deref().map(|id| group_offsets(router, id, source));
         Ok(Self {
             record: record.transpose()?,
@@ -133,6 +135,24 @@ pub(super) fn note_deleted(source: &str, partition: i32, offsets: Range<i64>) {
 fn parse_offset(text: &str) -> Option<(i32, i64)> {
     let (partition, offset) = text.split_once('/')?;
     Some((partition.parse().ok()?, offset.parse().ok().filter(|offset| *offset >= 0)?))
+}
+
+/// Returns the start offsets of `target`, and reports the trimmed records that are newer than its copy `source`.
+fn trimmed_ends(router: &mut Router, source: &str, target: &str) -> Result<BTreeMap<i32, i64>, CliError> {
+    let (starts, copied) = router.retry(|router| {
+        let (source, target) = (router.topic(source)?, router.topic(target)?);
+        Ok((
+            offsets(&mut router.cluster, &target, EARLIEST)?,
+            last_stable_offsets(&mut router.cluster, &source)?,
+        ))
+    })?;
+    for (index, start) in &starts {
+        let end = copied.get(index).copied().unwrap_or(0);
+        if end < *start {
+            note_deleted(target, *index, end..*start);
+        }
+    }
+    Ok(starts.into_iter().collect())
 }
 
 /// Returns the offsets before which a share group or consumer group has finished all records of `source`.

@@ -30,7 +30,7 @@ pub(crate) struct Bounds {
     /// The first timestamp that is too late.
     pub(super) until_ms: Option<i64>,
     /// The number of offsets after `ranges`, among which a late record may have a timestamp before `until_ms`.
-    pub(crate) unsearched: i64,
+    pub(super) unsearched: i64,
 }
 
 impl Bounds {

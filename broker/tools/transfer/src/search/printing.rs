@@ -104,9 +104,9 @@ impl Summary {
 pub(crate) fn note_unsearched(count: i64) {
     if count > 0 {
         note(&format!(
-            "did not search {} after the time range; to find any that arrived over two minutes late, add \
-             --include-late",
-            pluralize(count as usize, "record")
+            "the result may be incomplete: {} may be in the time range if timestamps are out of order; to search \
+             them too, add --include-late",
+            pluralize(count as usize, "later record")
         ));
     }
 }

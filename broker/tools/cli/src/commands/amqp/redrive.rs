@@ -77,8 +77,8 @@ fn with_queues_for_topics(args: &RedriveArgs) -> Result<Option<RedriveArgs>> {
         return Ok(None);
     }
     let to = args.to.as_deref().and_then(queue_of).filter(|(other, _)| *other == vhost);
-    let needs_records =
-        args.record.is_some() || args.filter.is_some() || args.from_group.is_some() || args.keep_timestamps;
+    let selects = args.record.is_some() || args.filter.is_some() || args.from_group.is_some() || args.trimmed;
+    let needs_records = selects || args.keep_timestamps || args.keep_partitions;
     if needs_records || to.is_some() != args.to.is_some() {
         note(&format!(
             "copying the records of the AMQP queue '{}', which keeps its messages; to move them, use --queue",
