@@ -13,6 +13,9 @@ pub const BACKLOG_LIMIT: &str = "share.backlog.limit.enable";
 /// The group setting that names the dead-letter topic.
 pub const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
 
+/// The longest unscanned range of a backlog whose records are counted. In a longer one, every offset counts as a record.
+pub const COUNTED_OFFSETS_MAX: i64 = 1_000;
+
 /// The delays between RocketMQ's 16 retries, in seconds.
 const ROCKETMQ_BACKOFF_S: [i64; 16] =
     [10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1_200, 1_800, 3_600, 7_200];

@@ -236,7 +236,7 @@ function queue(vhost, name) {
       ...protectionTile(queue),
       State: STATE.show(queue),
     });
-    backlog.show(queue.history, queue.lag != null);
+    backlog.show(queue.history, queue);
     rates.add(queue.publish_per_second, queue.deliver_per_second);
     consumers.show(queue.consumer_details);
     protection.show(queue.topic ? queue.protected : null);

@@ -103,9 +103,11 @@ export const backlogTable = () =>
 export function backlogChart(title = "Backlog") {
   const node = chart(title, ["Messages", "Time lag"], [count, seconds]);
   const showSamples = node.show;
-  node.show = (history, isKnown = true) => {
+  node.show = (history, current) => {
     const samples = (history ?? []).map((point) => ({ at: point.at_ms, values: [point.messages, point.lag_seconds] }));
-    showSamples(isKnown ? samples : samples.map((it, index) => (index < samples.length - 1 ? it : { ...it, values: [] })));
+    // The latest sample is some seconds old, so the figures that the page shows replace it.
+    if (current && samples.length) samples.at(-1).values = current.lag == null ? [] : [current.lag, current.lag_seconds];
+    showSamples(samples);
   };
   return node;
 }

@@ -66,7 +66,7 @@ function details(name) {
         read(command("group describe", [group], "--history")),
         isPaused || letters.refresh(read, description),
       ]);
-      lag.show(history, description.lag !== null);
+      lag.show(history, description);
     },
   };
 }

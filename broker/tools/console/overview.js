@@ -162,7 +162,7 @@ export function overview() {
     attention.show(status);
     [backlogs.hidden, totalBacklog.hidden] = [!status.backlogs, !status.history];
     backlogs.show(status.backlogs ?? []);
-    totalBacklog.show(status.history, status.health !== "unavailable");
+    totalBacklog.show(status.history, status.health === "unavailable" && { lag: null });
     const isUsed = ({ protocol, messages_in, discarded }) =>
       protocol === "kafka" || status.features?.includes(protocol) || messages_in > 0 || discarded > 0;
     protocols.hidden = !status.protocols?.length;

@@ -15,6 +15,8 @@ import { TIME_HELP, count, h, link, optionalColumn, patch, route, seconds, statu
 const topicColumn = { key: "topic", show: (row) => (row.topic ? link("topics", row.topic) : "–") };
 /** The broker counts the records of a partition's backlog up to this length, and beyond it the offsets. */
 const COUNTED_OFFSETS_MAX = 1000;
+const estimateHint = (subject) =>
+  h("small", { hidden: true }, `${subject} is an upper bound, which includes transaction markers and filtered records.`);
 const isMeasured = (value) => value != null;
 
 export const queues = (group, ...rest) => (group ? queue(group, ...rest) : queueList(...rest));
@@ -48,7 +50,8 @@ export function queueList(protocol = "", vhost = "") {
     { key: "deliver_per_second", title: "Out/s", isRelevant: isMeasured },
   ];
   const narrow = ["ready", "in_flight", "lag_seconds"];
-  const list = cappedTable("All queues", columns, { tools: [protocols, vhosts], empty: "No queues.", narrow });
+  const estimate = estimateHint(`Above ${count(COUNTED_OFFSETS_MAX)}, Ready of a group`);
+  const list = cappedTable("All queues", columns, { tools: [estimate, protocols, vhosts], empty: "No queues.", narrow });
   const [introduction, declare] = [emptyState(), declareQueue(vhost)];
   list.hidden = introduction.hidden = declare.hidden = true;
   async function refresh(read) {
@@ -56,6 +59,7 @@ export function queueList(protocol = "", vhost = "") {
     list.hidden = !rows.length && !protocol && !vhost && !list.query().text;
     [introduction.hidden, declare.hidden] = [!list.hidden, !vhost && !usesAny("amqp", "stomp")];
     protocols.show(protocol ? ["amqp", "kafka", "rocketmq"] : rows.map((row) => row.protocol));
+    estimate.hidden = !rows.some((row) => row.group && row.ready > COUNTED_OFFSETS_MAX);
     vhosts.show(rows.map((row) => row.vhost));
     list.show(rows.map((row) => (row.owns_topic ? { ...row, topic: null } : row)).sort((a, b) => b.lag - a.lag));
   }
@@ -138,7 +142,7 @@ function partitionsAndMembers() {
     { key: "dead", title: "Died in total" },
     "lag_seconds",
   ];
-  const estimate = h("small", { hidden: true }, "Ready is an upper bound, which includes transaction markers and filtered records.");
+  const estimate = estimateHint("Ready");
   const partitions = table("Partitions", columns, { tools: [estimate], narrow: ["partition", "ready", "in_flight"] });
   const members = table("Members", ["member", "client_id", "host", "topics", "partitions"], {
     empty: "No consumer is connected.",
@@ -146,7 +150,7 @@ function partitionsAndMembers() {
   });
   const backlog = backlogChart();
   function refresh(_, description) {
-    backlog.show(description.history, description.lag !== null);
+    backlog.show(description.history, description);
     partitions.show(description.partitions);
     estimate.hidden = !description.partitions.some((row) => row.ready > COUNTED_OFFSETS_MAX);
     members.show(description.members);

@@ -203,7 +203,7 @@ function omissions(query, { matched, unsearched, cursor }) {
   const isLookup = (query.key || query["msg-id"]) && !query.hidden && !query.following;
   return [
     unsearched > 0 &&
-      `Not searched: ${count(unsearched)} after the time range. To find any that arrived over two minutes late, select “Include late records”.`,
+      `Not searched: ${count(unsearched)} written later, which may be in the time range too. For a complete result, select “Include late records”.`,
     isLookup && !matched && !cursor && "To find delayed records, half messages and duplicates, select “Include hidden records”.",
   ].filter(Boolean);
 }

@@ -264,7 +264,7 @@ function recordTools(name) {
               option("--partition", form.partition),
               "--dry-run",
             ),
-      preview: ["partition", "start", "new_start", "records_deleted"],
+      preview: ["partition", "start", "new_start", { key: "records_deleted", title: "Records deleted, at most" }],
     }),
   ];
 }

@@ -4,7 +4,7 @@ use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use broker_config::share_config::{ShareConfig, SharePriority};
+use broker_config::share_config::{COUNTED_OFFSETS_MAX, ShareConfig, SharePriority};
 use broker_filter::Filter;
 use broker_metadata::messaging::queue::GROUP_PREFIX;
 use broker_metadata::view::POP_QUEUE_PREFIX;
@@ -37,8 +37,6 @@ use crate::Features;
 const SMALL_QUEUE_BYTES: usize = 16 << 10;
 /// The number of revivable records whose offsets [`QueueStats`] lists.
 const REVIVABLE_OFFSETS_MAX: usize = 20;
-/// The longest unscanned range whose records are counted. In a longer one, every offset counts as a record.
-const COUNTED_OFFSETS_MAX: i64 = 1_000;
 /// The limits on the reads of one count. The next count continues where it has stopped.
 const COUNT_BYTES_MAX: usize = 256 << 10;
 const COUNT_READS_MAX: usize = 8;

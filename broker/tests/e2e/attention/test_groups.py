@@ -139,6 +139,14 @@ class Kafka(GroupCase):
         entry = self.await_entry("stuck", self.group)
         self.assertEqual(entry["detail"], f"partition 0 of {self.topic} stays at offset 2")
 
+    def test_reset_is_not_taken_for_a_consumer(self):
+        self.produce(5)
+        self.cluster.cli("group", "reset", self.group, "--force", "--topic", self.topic, "--to", 1, "--yes")
+        backlogs = self.eventually(
+            lambda: [it for it in self.cluster.json("status")["backlogs"] if self.group in str(it)]
+        )
+        self.assertEqual([(it["messages"], it["consumers"]) for it in backlogs], [(8, 0)])
+
     def test_healthy_consumers_have_no_entry(self):
         self.produce(10, timestamp=1_000 * int(time.time() - 86_400))
         latest, reader, committed = unique("latest"), unique("reader"), unique("committed")

@@ -87,7 +87,7 @@ class ActionsConsole(MessagingConsoleTestCase):
         ):
             self.navigate(page)
             self.page.get_by_role("searchbox").fill(setting)
-            texts = (f"deletes up to {lost} records of orders", f"'billing' has not finished {unread} of")
+            texts = (f"deletes up to {lost} records of orders", f"'billing' has not finished up to {unread} of")
             self.preview(f"Change {setting}", *texts, value_unit=unit, value=amount)
             self.dismiss(setting)
         self.assertEqual(cli_json(node, "config get retention.ms --topic orders")[0]["from"], "default")
@@ -158,10 +158,10 @@ class ActionsConsole(MessagingConsoleTestCase):
         self.dismiss()
         self.assertEqual(cli_json(node, "group list")[0]["lag"], 20)
         self.navigate("topics/orders")
-        texts = ("2020-01-05 14:00:00", "9:00:00", "'billing' has not finished 10 of these 20")
+        texts = ("2020-01-05 14:00:00", "9:00:00", "'billing' has not finished up to 10 of")
         self.preview("Trim", *texts, before="2020-01-05T09:00-05:00")
         self.check_accessibility("actions-trim")
-        self.submit("Done: deleted 20 records")
+        self.submit("Done: deleted up to 20 records")
 
     def test_outcome_of_a_slow_action_is_shown_whatever_the_user_presses(self) -> None:
         node = self.start_node(PLAIN)

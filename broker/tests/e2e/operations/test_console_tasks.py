@@ -187,13 +187,15 @@ class StuckConsumers(TaskTestCase):
         expect(self.rows("Records")).to_contain_text(["poison", "later"])
         expect(entry).to_have_count(0)
         self.page.go_back()
-        self.run_action("Skip offset 1", "member")
+        self.run_action("Skip the next record", "member")
         consumer.close()
-        self.press("Skip offset 1")
+        self.press("Skip the next record")
         expect(self.page.get_by_role("dialog")).to_contain_text("orders-0-1: poison")
         self.page.keyboard.press("Escape")
-        self.run_action("Skip offset 1")
-        expect(self.page.get_by_role("button", name="Skip offset 2")).to_be_visible()
+        self.run_action("Skip the next record")
+        self.press("Skip the next record")
+        expect(self.page.get_by_role("dialog")).to_contain_text("orders-0-2: later")
+        self.page.keyboard.press("Escape")
         expect(entry).to_have_count(0)
 
 
@@ -206,7 +208,7 @@ class Searches(TaskTestCase):
         bounds = {"from": str(start), "until": str(start + HOUR_MS)}
         self.open_page("topics/meters")
         self.search(**bounds)
-        self.assert_shows("Not searched: 2 after the time range")
+        self.assert_shows("Not searched: 2 written later")
         expect(self.rows("Records")).to_have_text([re.compile("punctual$")])
         self.check_on_phone("late", "Records", "punctual")
         self.page.get_by_label("Include late records").check()

@@ -35,21 +35,25 @@ fn shorter_retention_counts_the_records_and_names_the_groups_that_lose_them() {
         cli.ok(&format!("topic create {topic} -p 1 {options}"));
         fill(&cli, topic);
     }
+    cli.ok("topic create keys -p 1 -c cleanup.policy=compact");
+    cli.ok_with_input("produce keys --key k", "a\n");
     cli.ok("group reset billing --force -t orders --to 10 -y");
     cli.ok("group reset audit --force -t orders --to 30 -y");
     let preview = said(&cli, "topic alter orders -c retention.ms=1h --dry-run");
     assert!(preview.contains("deletes up to 30 records of orders\n"), "{preview}");
-    assert!(preview.contains("group 'billing' has not finished 20 of these 30 records"), "{preview}");
+    assert!(preview.contains("group 'billing' has not finished up to 20 of these records"), "{preview}");
     assert!(!preview.contains("audit"), "{preview}");
     for (line, expected) in [
         ("topic alter orders -c retention.ms=3h", "deletes no records now"),
         ("topic alter orders -c retention.ms=-1", "deletes no records now"),
         ("topic alter orders -c retention.bytes=0", "up to about 35 records of orders"),
         ("topic alter orders -c cleanup.policy=compact", "an unknown number of records of orders"),
+        ("topic alter orders -c retention.ms=1h -c message.ttl.ms=1h", "plus records of orders that cannot"),
+        ("topic alter keys -c delete.retention.ms=0", "an unknown number of records of keys"),
         ("topic alter table -c retention.ms=1h", "deletes no records now"),
         ("topic alter table -c retention.ms=1h --unset cleanup.policy", "up to 30 records of table"),
         ("config set log.retention.ms=1h", "deletes up to 30 records of orders\n"),
-        ("topic trim orders --before 15", "group 'billing' has not finished 5 of these 15 records"),
+        ("topic trim orders --before 15", "group 'billing' has not finished up to 5 of these records"),
         ("topic trim orders --before 2020-01-05T09:00+01:00", "2020-01-05T08:00:00.000Z"),
     ] {
         assert_says(&cli, &format!("{line} --dry-run"), expected);
@@ -118,4 +122,17 @@ fn route_that_leads_nowhere_is_reported_when_it_is_declared_or_cut() {
     assert!(!said(&cli, working).contains("warning"));
     assert_says(&cli, "queue delete dead --dry-run", "queue 'c' forwards messages to queue 'dead'");
     assert_says(&cli, "amqp exchange delete dlx", "queue 'a' forwards messages to exchange 'dlx'");
+}
+
+#[test]
+fn long_backlog_of_a_share_group_is_marked_as_an_upper_bound() {
+    let cluster = Cluster::start(1, &[]);
+    let cli = cluster.cli();
+    cli.ok("topic create jobs -p 1");
+    cli.ok("queue create workers --topic jobs");
+    assert!(!said(&cli, "queue list").contains("upper bound"));
+    cli.ok_with_input("produce jobs", &"x\n".repeat(1001));
+    for line in ["queue list", "queue describe workers"] {
+        assert_says(&cli, line, "group workers: READY is an upper bound");
+    }
 }

@@ -26,7 +26,8 @@ pub(super) struct Group {
     /// The partitions, by topic name and index.
     pub(super) partitions: BTreeMap<(Str, i32), Partition>,
     pub(super) last_commit_ms: Option<i64>,
-    /// Whether consumers commit without being members, as they do after `assign()`.
+    /// Whether consumers commit without being members, as they do after `assign()`. A reset is such a commit too, so
+    /// it takes several recent ones.
     pub(super) is_standalone: bool,
     /// Whether no pass has visited the group's coordinator since it loaded its groups.
     pub(super) is_inherited: bool,
@@ -112,9 +113,13 @@ impl Group {
         group.complete_topics(&image, &watch).await;
         let departed_ms = group.membership.departures.last().map_or(0, |departure| departure.at_ms);
         let recent_ms = departed_ms.max(reactor::wall_clock_ms() - context.attention_after_ms());
+        let [_, earlier_ms, latest_ms] = group.summary.commits_ms;
+        if group.last_commit_ms != latest_ms {
+            group.summary.commits_ms = [earlier_ms, latest_ms, group.last_commit_ms];
+        }
         group.is_standalone = group.membership.members.is_empty()
             && !group.membership.is_rocketmq
-            && group.last_commit_ms > Some(recent_ms);
+            && group.summary.commits_ms.iter().all(|at_ms| *at_ms > Some(recent_ms));
         Some(group)
     }
 

@@ -32,6 +32,8 @@ pub(super) struct GroupSummary {
     pub(super) awaited: Option<(ClientName, i32, i64)>,
     /// The dead letters of a function.
     pub(super) dead_letters: Option<Growth>,
+    /// The times of the latest commits that passes have seen, oldest first.
+    pub(super) commits_ms: [Option<i64>; 3],
 }
 
 /// The latest measurement of a group in one partition.

@@ -44,6 +44,7 @@ use broker_client::router::Router;
 use broker_client::share_group::{self, GROUP_TYPE, ShareGroup};
 use broker_client::{operation, queue_settings};
 use broker_command_line::CommandLine;
+use broker_config::share_config::COUNTED_OFFSETS_MAX;
 use broker_operations::inventory::{ListFeatures, ListQueues};
 use broker_operations::to_json;
 use serde_json::{Value, json};
@@ -220,9 +221,21 @@ fn list(cluster: &mut Cluster, args: &QueueListArgs) -> Result<(), CliError> {
         let found = waiting_dead_letters(group).take(1).chain(expired_locks(group));
         problems.extend(found.map(|problem| format!("group {}: {problem}", group.id)));
     }
+    problems.extend(groups.iter().filter_map(|(group, _)| upper_bound_note(group)));
     output::list(rows, &columns)?;
     problems.iter().filter(|_| !output::is_json()).for_each(|problem| note(&output::sanitize(problem)));
     outcome
+}
+
+/// Says so if a group's backlog is too long for the broker to count its records.
+fn upper_bound_note(group: &ShareGroup) -> Option<String> {
+    let mut queues = group.partitions().filter_map(|(_, partition)| partition.queue.as_ref());
+    queues.any(|queue| queue.ready > COUNTED_OFFSETS_MAX).then(|| {
+        format!(
+            "group {}: READY is an upper bound, which includes transaction markers and filtered records",
+            group.id
+        )
+    })
 }
 
 fn serves_rocketmq(cluster: &mut Cluster) -> bool {
@@ -305,7 +318,11 @@ pub(crate) fn describe(
             output::table(&description["members"], &["member", "client_id", "host", "topics", "partitions"]),
             output::table(&description["partitions"], &partition_columns),
             attention::history_table(&description["history"]),
-            problems.iter().map(|problem| output::sanitize(problem) + "\n").collect(),
+            problems
+                .iter()
+                .chain(&upper_bound_note(group))
+                .map(|line| output::sanitize(line) + "\n")
+                .collect(),
         ])
     })
 }

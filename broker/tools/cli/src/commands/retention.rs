@@ -2,6 +2,7 @@
 //!
 //! Retention deletes whole segments, so the counts are upper bounds. They cover the topics that the user may describe.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -12,7 +13,7 @@ use broker_client::error::CliError;
 use broker_client::offsets::{TOPICS_PER_REQUEST, available_offsets};
 use broker_client::output::pluralize;
 use broker_client::position::now_ms;
-use broker_config::topic_config;
+use broker_config::topic_config::{self, TopicConfig};
 use serde_json::json;
 use wire::kafka::Str;
 use wire::kafka::describe_configs::{
@@ -26,13 +27,16 @@ use super::partition_figures::PartitionFigures;
 use super::topic::SOURCE_TOPIC;
 
 /// The topic settings that decide which records are deleted.
-const KEYS: [&str; 6] = [
+const KEYS: [&str; 9] = [
     "retention.ms",
     "retention.bytes",
     "cleanup.policy",
     "retention.consumed",
     "message.ttl.ms",
     "remote.storage.enable",
+    "min.compaction.lag.ms",
+    "max.compaction.lag.ms",
+    "delete.retention.ms",
 ];
 /// The setting of a mirror, to which its own limits do not apply.
 const MIRROR_SOURCE: &str = "mirror.source";
@@ -158,12 +162,16 @@ impl fmt::Display for Loss {
         }
         if !self.uncounted.is_empty() {
             let topics = abridge(self.uncounted.iter().map(ToString::to_string));
-            parts.push(format!("an unknown number of records of {topics}"));
+            parts.push(if parts.is_empty() {
+                format!("an unknown number of records of {topics}")
+            } else {
+                format!("records of {topics} that cannot be counted")
+            });
         }
         formatter.write_str(&if parts.is_empty() {
             "no records now".to_owned()
         } else {
-            parts.join(", and ")
+            parts.join(", plus ")
         })
     }
 }
@@ -221,12 +229,16 @@ impl<'a> Change<'a> {
         let age_ms = tighter("retention.ms", starts_deleting || stops_waiting).filter(|_| deletes);
         let bytes = tighter("retention.bytes", starts_deleting).filter(|_| deletes);
         // The sizes of partitions omit the bucket.
-        let loses_remote = old("remote.storage.enable") == "true"
-            && (bytes.is_some() || !new("remote.storage.enable").eq_ignore_ascii_case("true"));
+        let loses_remote = old("remote.storage.enable") == "true" && bytes.is_some();
+        let resolve = |value: &dyn Fn(&str) -> String| {
+            let text = |key: &str| Some(value(key)).filter(|_| find(key).is_some());
+            TopicConfig::read(|key| {
+                text(key).map(Cow::Owned).or(topic_config::find(key)?.default.map(Cow::from))
+            })
+            .ok()
+        };
         let has_uncountable = loses_remote
-            || gains("cleanup.policy", "compact")
-            || gains("retention.consumed", "true")
-            || tighter("message.ttl.ms", false).is_some();
+            || resolve(&old).zip(resolve(&new)).is_some_and(|(old, new)| new.has_stricter_rules_than(&old));
         Limits { age_ms, bytes, has_uncountable }
     }
 

@@ -490,11 +490,16 @@ fn trim(
         (rows.collect::<Vec<_>>(), vec!["partition", "start", "new_start", "records_deleted"]);
     before.add_time(&mut rows, &mut columns);
     output::list(rows, &columns)?;
+    if confirm.dry_run && !output::is_json() {
+        note("the counts are upper bounds, which include transaction markers and compacted records");
+    }
     if !confirm.yes {
         let range = |(index, end): (&i32, &i64)| ((name_of(&topic), *index), starts[index]..*end);
         topic_usage::note_unread(cluster.bootstrap(), &new_starts.iter().map(range).collect());
     }
-    let records = pluralize(new_starts.keys().map(deleted_count).sum::<i64>() as usize, "record");
+    // Transaction markers and compacted records have offsets too.
+    let records =
+        format!("up to {}", pluralize(new_starts.keys().map(deleted_count).sum::<i64>() as usize, "record"));
     if is_enabled(&settings, "delay.enable") {
         note(&format!(
             "pending delayed records and half messages in this range are deleted and never delivered; see \

@@ -116,7 +116,6 @@ pub(crate) fn note_unread(connection: &mut Connection, deleted: &Ranges) {
         return;
     }
     let ((groups, has_all_groups), mut warnings) = (groups::usage(), Vec::new());
-    let total: i64 = deleted().map(|(_, range)| range.end - range.start).sum();
     let mut by_topic = BTreeMap::<&str, Vec<_>>::new();
     for (partition, range) in deleted() {
         by_topic.entry(partition.0.as_str()).or_default().push((partition, range));
@@ -130,9 +129,8 @@ pub(crate) fn note_unread(connection: &mut Connection, deleted: &Ranges) {
             unread += range.end - position.clamp(range.start, range.end);
         }
         let name = phrase(&group.participant.reference());
-        warnings.extend(
-            (unread > 0).then(|| format!("{name} has not finished {unread} of these {total} records")),
-        );
+        warnings
+            .extend((unread > 0).then(|| format!("{name} has not finished up to {unread} of these records")));
     }
     for topic in topics.iter().take(NAMED_READERS_MAX) {
         let request = ListDependents { topic: (*topic).to_owned(), limit: None };
