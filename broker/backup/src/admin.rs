@@ -112,8 +112,8 @@ async fn browse(Caller { context, .. }: Caller, Browse { url }: Browse) -> Reply
     Ok(catalog::describe(&context, &open_bucket(&context, Some(&url))?).await?)
 }
 
-async fn export(caller: Caller, _: Export) -> Reply<Vec<String>> {
-    Ok(definitions::export::to_lines(&caller.context.shard.image()).await?)
+async fn export(caller: Caller, request: Export) -> Reply<Vec<String>> {
+    Ok(definitions::export::to_lines(&caller.context.shard.image(), request.old_passwords).await?)
 }
 
 async fn cancel(caller: Caller, _: Cancel) -> Reply<Canceled> {

@@ -347,12 +347,21 @@ impl TopicConfig {
 
     /// Returns whether these settings can delete records that `before` keeps.
     pub fn keeps_less_than(&self, before: &Self) -> bool {
-        let limits = |config: &Self| {
-            let (age_ms, bytes) = config.total_retention();
-            [age_ms, bytes, u64::try_from(config.message_ttl_ms).ok()].map(|limit| limit.unwrap_or(u64::MAX))
-        };
+        let limits =
+            |config: &Self| <[_; 2]>::from(config.total_retention()).map(|it| it.unwrap_or(u64::MAX));
         limits(self).into_iter().zip(limits(before)).any(|(new, old)| new < old)
-            || (self.is_compacted() && !before.is_compacted())
+            || self.has_stricter_rules_than(before)
+    }
+
+    /// Like [`Self::keeps_less_than`], without the limits on age and size.
+    pub fn has_stricter_rules_than(&self, before: &Self) -> bool {
+        let ttl_ms = |config: &Self| u64::try_from(config.message_ttl_ms).unwrap_or(u64::MAX);
+        let compacts_sooner = !before.is_compacted()
+            || self.min_compaction_lag_ms < before.min_compaction_lag_ms
+            || self.max_compaction_lag_ms < before.max_compaction_lag_ms
+            || self.delete_retention_ms < before.delete_retention_ms;
+        ttl_ms(self) < ttl_ms(before)
+            || (self.is_compacted() && compacts_sooner)
             || (self.retention_consumed && !before.retention_consumed)
             || (before.remote_storage && !self.remote_storage)
     }
@@ -547,6 +556,12 @@ impl Layers<'_> {
         let text = definition.default.map(str::to_owned);
         found.push(Candidate { name: definition.name, text, scale: 1, source: ConfigSource::Default });
         found
+    }
+
+    /// Returns whether `retention.ms` has its built-in default, which waits for queues.
+    pub fn has_default_retention(&self) -> bool {
+        find("retention.ms")
+            .is_some_and(|setting| self.candidates(setting)[0].source == ConfigSource::Default)
     }
 
     /// Validates the constraints between a topic's overrides, and between them and the broker's defaults.

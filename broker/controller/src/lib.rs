@@ -23,6 +23,7 @@ mod elections;
 mod jobs;
 pub mod limits;
 pub mod membership;
+pub mod message_loss;
 pub mod metadata_log;
 pub mod mutation_quota;
 pub mod placement;

@@ -219,16 +219,8 @@ pub async fn purge_queue(messaging: &Rc<Messaging>, client: &Client, name: &str)
             format!("queue.purge not supported by stream queues {}", Subject::queue(&queue.vhost, name));
         return Err(ReplyCode::NotImplemented.because(reason));
     }
-    let image = messaging.context.shard.image();
-    if queue.topic().is_some_and(|topic| image.is_backlog_protected(&queue.group(), &topic)) {
-        return Err(precondition_failed(if image.is_queue_protected(&queue) {
-            protection::queue_error(&queue, "be purged").message
-        } else {
-            "a purge would trim the queue's source, which is protected; run `corelane topic unprotect` first"
-                .to_owned()
-        }));
-    }
-    drop(image);
+    protection::check_queue(&messaging.context.shard.image(), &queue, "be purged")
+        .map_err(|error| precondition_failed(error.message))?;
     let count = host::purge(messaging, &queue).await?;
     audit_queue(client, "purged", &queue);
     Ok(to_count(count))

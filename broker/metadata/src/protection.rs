@@ -3,11 +3,12 @@
 //! `deletion.protection` is a setting of topics and of groups. An AMQP queue uses that of the topic that it owns or,
 //! with `x-source`, that of its internal group.
 
+use broker_config::group::REDRIVE_GROUP_SUFFIX;
 use broker_config::topic_config::DELETION_PROTECTION;
 use wire::kafka::Uuid;
 
 use crate::image::{MetadataImage, Topic};
-use crate::messaging::queue::{QueueDefinition, QueueStorage};
+use crate::messaging::queue::{QueueDefinition, QueueStorage, QueueType};
 
 impl MetadataImage {
     /// Returns whether a topic must not be deleted or trimmed, for its own sake or that of an AMQP queue that reads it.
@@ -25,7 +26,7 @@ impl MetadataImage {
         value.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
     }
 
-    /// Returns whether an AMQP queue must not be deleted or purged.
+    /// Returns whether an AMQP queue itself is protected.
     pub fn is_queue_protected(&self, queue: &QueueDefinition) -> bool {
         match queue.storage {
             QueueStorage::Topic(id) => self.topic_by_id(&id).is_some_and(|topic| topic.config.is_protected),
@@ -34,10 +35,25 @@ impl MetadataImage {
         }
     }
 
-    /// Returns whether the queue that a group has on a topic must not be purged. With `retention.consumed`, a purge
-    /// also trims the topic.
+    /// Returns whether an AMQP queue must not be deleted or purged, for its own sake or that of its source.
+    pub fn keeps_queue(&self, queue: &QueueDefinition) -> bool {
+        let topic = queue.topic().and_then(|id| self.topic_by_id(&id));
+        topic.filter(|topic| !topic.config.is_restoring()).is_some_and(|topic| {
+            self.is_queue_protected(queue)
+                || (queue.kind != QueueType::Stream && self.protects_backlogs(&topic.id))
+        })
+    }
+
+    /// Returns whether the queue or the offsets that a group has on a topic must not be purged or deleted.
     pub fn is_backlog_protected(&self, group: &str, topic: &Uuid) -> bool {
+        // No topic waits for a redrive.
+        self.is_group_protected(group)
+            || (self.protects_backlogs(topic) && !group.ends_with(REDRIVE_GROUP_SUFFIX))
+    }
+
+    /// With `retention.consumed`, dropping the backlog of a reader also trims the topic.
+    fn protects_backlogs(&self, topic: &Uuid) -> bool {
         let config = self.topic_by_id(topic).map(|topic| &topic.config);
-        self.is_group_protected(group) || config.is_some_and(|it| it.is_protected && it.retention_consumed)
+        config.is_some_and(|it| it.is_protected && it.retention_consumed && !it.is_mirror())
     }
 }

@@ -131,8 +131,8 @@ impl AccessError {
     /// The operation would delete a protected group, its offsets or its backlog.
     pub const PROTECTED_GROUP: AccessError = AccessError {
         code: ErrorCode::PolicyViolation,
-        message: "The group or its backlog is protected against deletion. Unset deletion.protection first, for \
-                  example with `corelane queue unprotect`.",
+        message: "The group, or a topic that keeps its backlog, is protected against deletion. Unset \
+                  deletion.protection first, with `corelane queue unprotect` or `corelane topic unprotect`.",
     };
     const SYSTEM_DELAYS: AccessError = AccessError {
         code: ErrorCode::InvalidTopicException,

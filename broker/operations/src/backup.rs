@@ -93,7 +93,11 @@ pub struct Cancel {}
 
 /// Returns the JSON text of each of the cluster's definitions.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Export {}
+pub struct Export {
+    /// Whether a user whose password is being rotated also has `old_scram`, which no import accepts.
+    #[serde(default)]
+    pub old_passwords: bool,
+}
 
 /// Adds the definitions that do not exist yet. There is no result if they are only parsed, or if there are none.
 #[derive(Debug, Serialize, Deserialize)]
@@ -134,6 +138,9 @@ pub struct Applied {
     pub steps: Vec<(usize, ChangeOutcome)>,
     /// The forwards that the changes of a dry run would pause.
     pub paused: Vec<String>,
+    /// The forwards whose route would then lead nowhere, each with the cause.
+    #[serde(default)]
+    pub dead_ends: Vec<String>,
 }
 
 /// What became of a [`Change`].

@@ -90,10 +90,19 @@ fn secure_cluster_follows_the_file() {
     assert!(
         logs.contains("set the replication factor of topic orders to 3") && !logs.contains("second-secret")
     );
+    let third = cli.ok("user password shop --keep-old");
+    expect(cli, &edited, "", 0, "the file has that one");
+    expect(&cli.clone().env("SECRET", third.trim()), &edited, "--diff", 0, "old password of user shop");
+    shop(third.trim()).ok("topic list");
+    shop("second-secret").ok("topic list");
+    let admin = &shop(third.trim());
+    cluster.cli().ok("acl allow shop all --cluster");
+    let hash = "[rabbit_password_hashing_sha256, c2FsdHNhbHRzYWx0c2FsdHNhbHRzYWx0c2FsdHNhbHRzYWx0]";
+    expect(admin, &format!("\n  - user: {{name: shop, password_hash: {hash}}}"), "", 2, "lock you out");
     expect(&cluster.cli_as("bob"), " []", "--prune", 1, "uthoriz");
 
     expect(cli, &without(&edited, "- user"), "--prune", 2, "which is not in the file and would be pruned");
-    expect(cli, " []", "--prune --delete-messages", 0, "15 deleted");
+    expect(cli, " []", "--prune --delete-messages", 0, "16 deleted");
     expect(cli, " []", "--prune --diff", 0, "keeping user admin");
     shop("second-secret").fails("topic list");
     cli.ok("topic create still-allowed");
@@ -120,6 +129,8 @@ fn invalid_file_changes_nothing_and_names_the_line() {
         ("queue: {name: a, vhost: missing}", "not found"),
         ("binding: {source: missing, destination: jobs}", "no exchange"),
         ("user: {name: a, password: hunter2}", "env, file"),
+        ("user: {name: a, password:hunter2}", "a colon and a space"),
+        ("user: {name: a, password: {hunter2}}", "env, file"),
         ("user: {name: a, password: {env: NOT_SET}}", "NOT_SET"),
         ("user: {name: a, password: {file: missing}}", "missing"),
         ("user: {name: a}", "needs a password"),
@@ -193,6 +204,42 @@ fn messages_are_deleted_only_on_request_and_never_if_protected() {
     cli.ok("amqp bind amq.direct mail --key a");
     expect(cli, " []", all, 0, "6 deleted");
     cli.ok("topic describe __consumer_offsets");
+}
+
+#[test]
+fn routes_and_filters_that_keep_messages_end_only_on_request() {
+    const KEPT: &str = "
+  - queue: {name: mail, kind: quorum, arguments: {x-message-ttl: 1h}, protected: false}
+  - queue: {name: dead}
+  - exchange: {name: dlx}
+  - policy: {name: letters, pattern: ^mail, definition: {dead-letter-exchange: dlx, dead-letter-routing-key: k}}
+  - binding: {source: dlx, destination: dead, routing_key: k}
+  - binding: {source: dlx, destination: dead, routing_key: unrelated}
+  - exchange: {name: later, kind: x-delayed-message, arguments: {x-delayed-type: direct}}
+  - binding: {source: later, destination: mail}
+  - group_config: {name: workers, configs: {deletion.protection: false}}
+";
+    let broker = Broker::start();
+    let cli = &broker.cli();
+    for (is_protected, options, code) in [("false", "--prune", 1), ("true", "--prune --delete-messages", 2)] {
+        let kept = KEPT.replace("false", is_protected);
+        expect(cli, &kept, "", 0, "");
+        for (definitions, cause) in [
+            (without(&kept, "letters"), "dead letters lose their route"),
+            (without(&kept, "dead, routing_key: k"), "dead letters lose their route"),
+            (without(&kept, "source: later"), "delayed messages lose their route"),
+            (kept.replace("key: k}}", "key: k, delivery-limit: 0}}"), "lower limit"),
+            (kept.replace("{deletion", "{share.filter: paid, deletion"), "new filter"),
+            (kept.replace("{deletion", "{share.delivery.count.limit: 9, deletion"), "lower limit"),
+        ] {
+            expect(cli, &definitions, options, code, cause);
+        }
+        expect(cli, &without(&kept, "unrelated"), "--prune", 0, "1 deleted");
+    }
+    let grant = "\n  - grant: {user: shpo, kind: topic, name: a, rights: {read: true}}";
+    expect(cli, grant, "--diff", 1, "has a user 'shpo'");
+    let queue = "\n  - queue: {name: a, arguments: {x-dead-letter-exchange: typo}}";
+    expect(cli, queue, "", 0, "exchange 'typo' does not exist");
 }
 
 #[test]

@@ -82,6 +82,48 @@ fn protected_share_group_keeps_its_backlog() {
 }
 
 #[test]
+fn protected_topic_keeps_what_its_readers_have_not_finished() {
+    let broker = Broker::spawn(&SETTINGS);
+    let cli = broker.cli();
+    for line in [
+        "topic create table -p 1 -c cleanup.policy=compact -c min.compaction.lag.ms=365d",
+        "topic create waiting -p 1",
+        "queue create slow --topic waiting",
+        "queue protect slow",
+        "topic create jobs -p 1 -c retention.consumed=true",
+        "queue create workers --topic jobs",
+        "queue create audit --source jobs",
+        "group reset billing --force -t jobs --to 0 -y",
+        "topic protect table jobs",
+    ] {
+        cli.ok(line);
+    }
+    assert_protected(
+        &cli,
+        &[
+            "topic alter waiting -c retention.ms=14d -y",
+            "config set log.retention.ms=14d -y",
+            "topic alter table -c min.compaction.lag.ms=0 -y",
+            "topic alter table -c max.compaction.lag.ms=400d -y",
+            "topic alter table -c delete.retention.ms=0 -y",
+            "config set --group slow share.filter=paid",
+            "config set --group slow share.backlog.limit.enable=true",
+            "config unset --group slow errors.deadletterqueue.topic.name",
+            "queue delete workers -y",
+            "queue delete audit -y",
+            "group delete billing -y",
+            "amqp policy set short ^audit max-length=0 -y",
+        ],
+    );
+    cli.ok("topic alter waiting -c retention.ms=-1");
+    cli.ok("config set --group slow share.record.lock.duration.ms=20s");
+    cli.ok("topic unprotect jobs");
+    for line in ["queue delete workers -y", "queue delete audit -y", "group delete billing -y"] {
+        cli.ok(line);
+    }
+}
+
+#[test]
 fn protected_amqp_queue_outlives_every_kind_of_deletion() {
     let mut broker = Broker::spawn(&SETTINGS);
     let cli = broker.cli();

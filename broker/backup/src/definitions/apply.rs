@@ -9,7 +9,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use broker_controller::ControlClient;
 use broker_controller::command::{CommandContext, CommandError, Decision, Mode};
+use broker_messaging::Messaging;
 use broker_messaging::temporary::Snapshot;
+use broker_messaging::topology::forwards::dead_end;
 use broker_metadata::access::forwards::ForwardState;
 use broker_metadata::image::MetadataImage;
 use broker_metadata::records::Record;
@@ -42,7 +44,7 @@ struct Effect {
     losses: Losses,
 }
 
-/// The image of a dry run. Only the control thread locks it.
+/// The image of a dry run. Only one thread uses it at a time.
 type Scratch = Arc<Mutex<MetadataImage>>;
 
 pub(crate) async fn serve(caller: Caller, request: Apply) -> Reply<Applied> {
@@ -80,7 +82,7 @@ async fn execute(control: &ControlClient, steps: Vec<Arc<Step>>) -> Reply<Applie
     });
     let outcomes = control.propose(commands.collect(), Mode::Apply).await?.into_iter();
     let outcomes = outcomes.map(|it| it.unwrap_or_else(|error| ChangeOutcome::Unconfirmed(error.message)));
-    Ok(Applied { steps: outcomes.enumerate().collect(), paused: Vec::new() })
+    Ok(Applied { steps: outcomes.enumerate().collect(), ..Applied::default() })
 }
 
 /// Decides the steps without committing them, and finds an order for them.
@@ -115,6 +117,8 @@ async fn rehearse(caller: &Caller, control: &ControlClient, mut pending: Vec<Arc
         });
     }
     if !applied.steps.is_empty() {
+        let after = scratch.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        applied.dead_ends = new_dead_ends(caller, initial.clone(), after).await;
         let find = move |context: &mut CommandContext<'_>| {
             let after = scratch.lock().unwrap_or_else(PoisonError::into_inner);
             let is_paused = |image: &MetadataImage, forward: &ForwardId| {
@@ -130,6 +134,30 @@ async fn rehearse(caller: &Caller, control: &ControlClient, mut pending: Vec<Arc
         applied.paused = caller.propose(Decide::new(find)).await?;
     }
     Ok(applied)
+}
+
+/// Names the first few forwards whose route leads nowhere only after the changes, each with the cause.
+async fn new_dead_ends(caller: &Caller, before: MetadataImage, after: MetadataImage) -> Vec<String> {
+    let Some(messaging) = caller.context.services.get::<Messaging>() else { return Vec::new() };
+    let ([before, after], mut found) = ([before, after].map(|it| messaging.topology_with(it)), Vec::new());
+    for forward in after.image.scan_forwards() {
+        if let Some(forward) = forward.filter(|_| found.len() < EXAMPLES_MAX)
+            && let Some(cause) = dead_end(&after, &forward)
+            && dead_end(&before, &forward).is_none()
+        {
+            found.push(format!("{forward} leads nowhere, because {cause}"));
+        }
+        reactor::yield_if_needed().await;
+    }
+    found
+}
+
+/// Returns whether a user has a password that is not the same after a change.
+fn loses_password(before: &MetadataImage, after: &MetadataImage, user: &str) -> bool {
+    let imported = |image: &MetadataImage| image.messaging().user(user)?.password_hash.clone();
+    before.has_password(user)
+        && (imported(before) != imported(after)
+            || before.users().credentials(user).ne(after.users().credentials(user)))
 }
 
 fn simulate(step: Arc<Step>, scratch: Scratch, allows_losses: bool) -> Decide<ChangeOutcome> {
@@ -178,7 +206,17 @@ impl Step {
                 rejected(&"this would lock you out")
             });
         }
-        let losses = losses::find(context, &delta, &records, &self.temporary);
+        if context
+            .session
+            .principal
+            .user()
+            .is_some_and(|user| loses_password(context.image, &delta.image, user))
+        {
+            return Err(rejected(
+                &"this would replace your own password and lock you out; use `corelane user password`",
+            ));
+        }
+        let losses = losses::find(context, &delta.image, &records, &self.temporary);
         if losses.count > losses_max {
             return Err(rejected(
                 &"the cluster has changed, so that this could delete more messages than shown",

@@ -129,6 +129,9 @@ pub(crate) struct StoredTopic {
 pub(crate) struct UserDefinition {
     name: String,
     scram: Vec<ScramDefinition>,
+    /// The previous password during a rotation, if an export asks for it.
+    #[serde(skip_deserializing, skip_serializing_if = "Vec::is_empty")]
+    old_scram: Vec<ScramDefinition>,
     /// The tags for RabbitMQ's management API, if the user has AMQP attributes.
     tags: Option<Vec<String>>,
     /// The algorithm and value of a password hash that was imported from RabbitMQ.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
+use broker_metadata::view::AccessError;
 use broker_shard::PartitionId;
 use broker_shard::queues::{QueueCommand, QueueStamp};
 use wire::kafka::{ErrorCode, Str};
@@ -108,6 +109,9 @@ impl GroupRuntime {
     ) -> Result<GroupQueues, GroupError> {
         let before = self.with_coordinator(|groups, _| groups.group_queues(group))??;
         let topics = topics.unwrap_or_else(|| before.by_topic().map(|(name, ..)| name.clone()).collect());
+        if self.is_any_protected(group, topics.iter()) {
+            return Err(GroupError::new(ErrorCode::PolicyViolation, AccessError::PROTECTED_GROUP.message));
+        }
         self.change_queues(|groups, token, now| groups.delete_queues(caller, group, &topics, token, now))
             .await?;
         if self
@@ -125,7 +129,26 @@ impl GroupRuntime {
         if self.with_coordinator(|groups, _| groups.group_type(&group))? == Some(GroupType::Share) {
             Box::pin(self.delete_queues(caller, &group, None)).await.map_err(|error| error.code)?;
         }
+        self.check_offsets_deletable(&group)?;
         self.call(|groups, token, now| groups.delete_groups(caller, &[group], token, now)).await
+    }
+
+    /// Fails with `POLICY_VIOLATION` if a group has offsets in a topic that protects its backlog.
+    pub fn check_offsets_deletable(self: &Rc<Self>, group: &str) -> Result<(), ErrorCode> {
+        let topics = self.with_coordinator(|groups, _| groups.committed_partitions(group))?;
+        let is_protected = self.is_any_protected(group, topics.iter().map(|topic| &topic.name));
+        if is_protected { Err(ErrorCode::PolicyViolation) } else { Ok(()) }
+    }
+
+    /// Returns whether the backlog of a group is protected on one of these topics.
+    pub fn is_any_protected<'a>(&self, group: &str, topics: impl Iterator<Item = &'a Str>) -> bool {
+        self.shared.shard.as_ref().is_some_and(|shard| {
+            shard.with_image(|image| {
+                topics
+                    .filter_map(|name| image.topic(name))
+                    .any(|it| image.is_backlog_protected(group, &it.id))
+            })
+        })
     }
 
     /// Returns the current position of the log as a stamp.

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_config::topic_config::{self, ConfigSource};
 use broker_metadata::messaging::queue::QueueType;
 use broker_metadata::version::RETENTION_QUERIES;
 use broker_metrics::attention::SubjectKind;
@@ -120,10 +119,7 @@ pub(crate) async fn expiry_limit(
 fn has_default_retention(context: &Context, partition: &Partition) -> bool {
     let image = context.shard.image();
     let topic = image.topic_by_id(&partition.id.topic).filter(|topic| !topic.internal);
-    topic.zip(topic_config::find("retention.ms")).is_some_and(|(topic, setting)| {
-        let candidates = image.with_layers(&topic.overrides, |layers| layers.candidates(setting));
-        candidates.first().is_some_and(|effective| effective.source == ConfigSource::Default)
-    })
+    topic.is_some_and(|topic| image.with_layers(&topic.overrides, |layers| layers.has_default_retention()))
 }
 
 /// Returns whether a partition's topic may have queues, or `None` if one of its share coordinators is unavailable. Unlike

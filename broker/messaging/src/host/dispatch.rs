@@ -420,7 +420,7 @@ impl Dispatcher<'_> {
         {
             return;
         }
-        let is_protected = self.messaging.context.shard.image().is_queue_protected(&self.host.queue());
+        let is_protected = self.messaging.context.shard.image().keeps_queue(&self.host.queue());
         if is_protected || self.store.has_paused_backlog() || self.host.intents.has_unfinished() {
             return self.host.state.borrow_mut().lifetime.keep_until(reactor::now() + HOST_RETRY_PAUSE_MAX);
         }

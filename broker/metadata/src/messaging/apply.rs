@@ -503,7 +503,8 @@ impl Binding {
         }
     }
 
-    pub(crate) fn from_record(record: &BindingRecord) -> Applied<Self> {
+    /// Decodes a record. Fails if its arguments are malformed.
+    pub fn from_record(record: &BindingRecord) -> Applied<Self> {
         let name = record.destination.as_str().into();
         Ok(Self {
             source: record.source.as_str().into(),

@@ -23,8 +23,7 @@ use crate::random;
 pub(crate) fn transient_removals(image: &MetadataImage) -> Vec<Record> {
     let mut records = Vec::new();
     for vhost in image.messaging().vhosts().filter(|_| image.registrations().is_none()) {
-        let queues =
-            vhost.queues.values().filter(|queue| !queue.is_durable && !image.is_queue_protected(queue));
+        let queues = vhost.queues.values().filter(|queue| !queue.is_durable && !image.keeps_queue(queue));
         records.extend(queues.flat_map(|queue| topics::removal_records(queue)));
         let exchanges = vhost.exchanges.values().filter(|exchange| {
             !exchange.is_durable

@@ -54,7 +54,7 @@ pub(super) fn delete(context: &CommandContext<'_>, vhost: &Vhost) -> Planned {
     let delay_queues = || vhost.exchanges.values().filter_map(|exchange| exchange.delay_queue.as_ref());
     // Otherwise the deletion would stop halfway, at the step with the protected queue.
     for queue in vhost.queues.values().chain(delay_queues()) {
-        protection::check_queue(context.image, queue)?;
+        protection::check_queue(context.image, queue, "be deleted")?;
     }
     let mut queues = vhost.queues.values().chain(delay_queues());
     let step = queues.by_ref().take(QUEUES_DELETED_PER_STEP);
@@ -158,12 +158,6 @@ fn retention_changes(
     context.work += (vhost.queues.size() + vhost.exchanges.size()) as u64;
     let mut changed = vhost.clone().set_policy(name, policy).map_err(precondition_failed)?;
     check_denials(context, Access::AlterConfigs, changed.iter())?;
-    for after in &changed {
-        if let Some(before) = vhost.queues.get(&after.name) {
-            protection::check_limits(context.image, before, &after.settings)
-                .map_err(|error| precondition_failed(error.message))?;
-        }
-    }
     // The topic that `x-source` names has other readers, and keeps its own retention.
     changed.retain(|queue| matches!(queue.storage, QueueStorage::Topic(_)));
     changed.retain(|after| {

@@ -167,6 +167,7 @@ impl Store {
 
     /// Deletes the group, unless it has members. Succeeds if it does not exist.
     pub(super) async fn delete(&self) -> Outcome<()> {
+        self.runtime.check_offsets_deletable(&self.group).map_err(|error| self.failure(error))?;
         let (caller, ids) = (Caller::default(), [self.group.clone()]);
         let reply = self
             .runtime
@@ -186,6 +187,9 @@ impl Store {
             | ErrorCode::InconsistentGroupProtocol
             | ErrorCode::GroupIdNotFound => {
                 (response_code::NO_PERMISSION, "is in use by Kafka consumers; stop them or use another group")
+            }
+            ErrorCode::PolicyViolation => {
+                (response_code::NO_PERMISSION, "has its backlog in a protected topic")
             }
             ErrorCode::NonEmptyGroup => {
                 (response_code::NO_PERMISSION, "has members; stop its consumers first")

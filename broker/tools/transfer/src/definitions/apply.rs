@@ -3,7 +3,7 @@
 //! One request exports the cluster, and only the differences go back: first all together in a dry run, which validates
 //! and orders them, and then in pages. Nothing is remembered between runs, so a rerun finishes an interrupted one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
@@ -12,7 +12,7 @@ use broker_client::connection::Connection;
 use broker_client::error::CliError;
 use broker_client::output::{self, pluralize};
 use broker_client::{client_settings, operation};
-use broker_operations::backup::{Apply, Change, ChangeOutcome, Losses};
+use broker_operations::backup::{Apply, Change, ChangeOutcome, Export, Losses};
 use clap::Args;
 use serde_json::{Value, json};
 
@@ -60,12 +60,26 @@ pub fn run(args: &ApplyArgs) -> Result<(), CliError> {
     let by_key = |all: Vec<Definition>| all.into_iter().map(|it| (it.key(), it)).collect::<BTreeMap<_, _>>();
     let mut wanted = by_key(file::read(path)?);
     let connection = &mut Connection::open(client_settings::server())?;
-    let current = by_key(fetch(connection)?);
+    let mut current = by_key(fetch(connection, &Export { old_passwords: true })?);
+    for (key, user) in &mut current {
+        if let Some(old) = user.fields.remove("old_scram") {
+            let advice = if wanted.get_mut(key).is_some_and(|user| file::remove_old_password(user, &old)) {
+                "the file has that one, so update the secret before you run"
+            } else {
+                "to revoke it, run"
+            };
+            output::note(&output::sanitize(&format!(
+                "the old password of {} is still valid; {advice} `corelane user password` with --discard-old",
+                user.label()
+            )));
+        }
+    }
     for (key, definition) in &mut wanted {
         file::hash_password(definition, current.get(key))?;
     }
     let differences = diff::compare(&wanted, &current, args.prune).map_err(|all| file::invalid(path, all))?;
     let steps = validate(connection, path, &differences)?;
+    warn_of_unknown_users(&steps, wanted.values().chain(current.values()));
     let lossy = steps.iter().filter(|(_, losses)| losses.count > 0).count();
     let is_refused = lossy > 0 && !args.delete_messages;
     if args.diff || is_refused {
@@ -135,7 +149,26 @@ fn validate<'a>(
     for forward in &report.paused {
         output::note(&output::sanitize(&format!("the changes pause the forward {forward}")));
     }
+    for forward in &report.dead_ends {
+        output::note(&output::sanitize(&format!("warning: the forward {forward}")));
+    }
     Ok(steps)
+}
+
+/// Warns of new rights for users that are not among `known`. That is no error, because a name needs no account.
+fn warn_of_unknown_users<'a>(steps: &[Step<'_>], known: impl Iterator<Item = &'a Definition>) {
+    let mut seen: BTreeSet<_> = known.filter(|it| it.kind() == "user").map(|it| it.text("name")).collect();
+    for (Difference { definition, .. }, _) in steps.iter().filter(|(it, _)| it.action == Action::Create) {
+        if let Some(user) =
+            definition.field("user").as_str().filter(|user| *user != "*" && seen.insert(*user))
+        {
+            output::note(&output::sanitize(&format!(
+                "warning: line {}: neither the file nor the cluster has a user '{user}'; that is fine for the name of \
+                 a certificate or token",
+                definition.line
+            )));
+        }
+    }
 }
 
 /// Makes the changes, and prints each once the cluster has confirmed it.

@@ -20,7 +20,8 @@ pub(super) const PAGE_DEFINITIONS: usize = 100;
 
 /// Writes the cluster's definitions to a file, or else to standard output. The file's extension selects YAML.
 pub fn export(path: Option<&Path>, has_secrets: bool) -> Result<(), CliError> {
-    let mut definitions = fetch(&mut Connection::open(client_settings::server())?)?;
+    let mut definitions =
+        fetch(&mut Connection::open(client_settings::server())?, &Export { old_passwords: false })?;
     for definition in definitions.iter_mut().filter(|_| !has_secrets) {
         definition.fields.retain(|name, _| !HASHES.contains(&name.as_str()));
     }
@@ -69,8 +70,8 @@ pub fn import(path: &Path) -> Result<(), CliError> {
 }
 
 /// Returns all definitions of the cluster, which takes one request.
-pub(super) fn fetch(connection: &mut Connection) -> Result<Vec<Definition>, CliError> {
-    let lines = operation::call_on(connection, &Export {}, "export the definitions")?;
+pub(super) fn fetch(connection: &mut Connection, request: &Export) -> Result<Vec<Definition>, CliError> {
+    let lines = operation::call_on(connection, request, "export the definitions")?;
     let definitions = lines.iter().map(|line| Definition::from_broker(serde_json::from_str(line).ok()?));
     definitions
         .collect::<Option<_>>()

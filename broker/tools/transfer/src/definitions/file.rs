@@ -81,10 +81,7 @@ pub(super) fn render(definitions: &[Definition], is_yaml: bool) -> String {
 /// Replaces the password of a user by hashes, unless the `current` user has that password. Brokers never see it.
 pub(super) fn hash_password(user: &mut Definition, current: Option<&Definition>) -> Result<(), CliError> {
     let Some(Value::String(password)) = user.fields.remove("password") else { return Ok(()) };
-    let stored = current.and_then(|current| current.field("scram").as_array()).filter(|all| !all.is_empty());
-    if stored.is_some_and(|all| {
-        all.iter().all(|it| credential(it).is_some_and(|it| it.verify_password(&password)))
-    }) {
+    if current.is_some_and(|current| verifies(current.field("scram"), &password)) {
         return Ok(());
     }
     let mut scram = Vec::new();
@@ -99,6 +96,25 @@ pub(super) fn hash_password(user: &mut Definition, current: Option<&Definition>)
     }
     user.fields.insert("scram".to_owned(), scram.into());
     Ok(())
+}
+
+/// Removes the password or the hashes of a user if they match the credentials `old`. Returns whether they did.
+pub(super) fn remove_old_password(user: &mut Definition, old: &Value) -> bool {
+    let is_old =
+        user.field("scram") == old || user.field("password").as_str().is_some_and(|it| verifies(old, it));
+    if is_old {
+        user.fields.remove("password");
+        user.fields.insert("scram".to_owned(), json!([]));
+    }
+    is_old
+}
+
+/// Returns whether a list of credentials is not empty, and all of them are those of `password`.
+fn verifies(scram: &Value, password: &str) -> bool {
+    scram
+        .as_array()
+        .filter(|all| !all.is_empty())
+        .is_some_and(|all| all.iter().all(|it| credential(it).is_some_and(|it| it.verify_password(password))))
 }
 
 fn credential(scram: &Value) -> Option<Credential> {

@@ -81,14 +81,24 @@ fn convert_object(node: &Node, name: &str, schema: &Value) -> Result<Value, Prob
     let known = || schema["properties"].as_object().into_iter().flatten();
     let mut object = Map::new();
     for (key, member) in members {
+        // A typo such as `password:secret` or `password: {secret}` makes a value part of a key.
+        let shown =
+            key.split([':', '=', ' ', '\t']).next().filter(|_| name != "password").unwrap_or_default();
         let Some(field) = schema["properties"].get(key).or(others.is_object().then_some(others)) else {
             let advice = match broker_config::nearest(key, known().map(|(key, _)| key.as_str())) {
+                _ if !shown.is_empty() && shown != key => {
+                    "a colon and a space must follow the name".to_owned()
+                }
                 Some(nearest) => format!("did you mean '{nearest}'?"),
                 None => format!("expected {}", field_names(schema)),
             };
-            return Err(member.problem(format!("{name} cannot have the field '{key:.100}'; {advice}")));
+            let rest = if shown == key { "" } else { "..." };
+            return Err(
+                member.problem(format!("{name} cannot have the field '{shown:.100}{rest}'; {advice}"))
+            );
         };
-        object.insert(key.clone(), convert(member, key, field)?);
+        object
+            .insert(key.clone(), convert(member, if shown.is_empty() { "the value" } else { shown }, field)?);
     }
     if let Some(missing) = words(&schema["required"]).find(|key| !object.contains_key(*key)) {
         return Err(node.problem(format!("{name} needs the field '{missing}'")));

@@ -194,7 +194,7 @@ async fn commit(
     let call = pin!(on_coordinator_shard(context, &group, move |owner, runtime| async move {
         // POP consumers never commit this way, so the request would purge their queues.
         let id = &task.request.group_id;
-        if owner.shard.with_image(|image| image.is_group_protected(id))
+        if runtime.is_any_protected(id, task.request.topics.iter().map(|topic| &topic.name))
             && runtime.with_coordinator(|groups, _| groups.pop_queues(id).by_topic().next().is_some())?
         {
             return Err(ErrorCode::PolicyViolation);

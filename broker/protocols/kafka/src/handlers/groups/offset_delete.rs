@@ -85,7 +85,13 @@ async fn delete_all(
     let (mut chunk, mut weight) = (Vec::new(), 0);
     let mut budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
     for OffsetDeleteResponseTopic { name, partitions } in topics {
+        let is_protected = context.shard.with_image(|image| {
+            image.topic(name).is_some_and(|it| image.is_backlog_protected(group, &it.id))
+        });
         for partition in partitions {
+            if is_protected && partition.error_code == 0 {
+                partition.error_code = ErrorCode::PolicyViolation.code();
+            }
             if weight >= limits::OFFSETS_PER_YIELD {
                 delete_chunk(context, request, parked, group, std::mem::take(&mut chunk)).await?;
                 weight = 0;
