@@ -307,7 +307,7 @@ impl fmt::Display for Holder<'_> {
     }
 }
 
-/// Returns why an AMQP queue can lose messages if its settings change. The limits of a stream are settings of its topic.
+/// Returns why an AMQP queue can lose messages if its settings change. A stream has its limits on its topic.
 pub fn of_queue(before: &QueueSettings, after: &QueueSettings) -> Option<&'static str> {
     let limits = |it: &QueueSettings| {
         let dropping = |limit: Option<u64>| limit.filter(|_| it.overflow == Overflow::DropHead);

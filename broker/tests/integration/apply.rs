@@ -90,15 +90,22 @@ fn secure_cluster_follows_the_file() {
     assert!(
         logs.contains("set the replication factor of topic orders to 3") && !logs.contains("second-secret")
     );
+    let grant = "\n  - grant: {user: shpo, kind: topic, name: a, rights: {read: true}}";
+    expect(cli, grant, "--diff", 1, "has a user 'shpo'");
     let third = cli.ok("user password shop --keep-old");
     expect(cli, &edited, "", 0, "the file has that one");
     expect(&cli.clone().env("SECRET", third.trim()), &edited, "--diff", 0, "old password of user shop");
     shop(third.trim()).ok("topic list");
     shop("second-secret").ok("topic list");
-    let admin = &shop(third.trim());
     cluster.cli().ok("acl allow shop all --cluster");
     let hash = "[rabbit_password_hashing_sha256, c2FsdHNhbHRzYWx0c2FsdHNhbHRzYWx0c2FsdHNhbHRzYWx0]";
-    expect(admin, &format!("\n  - user: {{name: shop, password_hash: {hash}}}"), "", 2, "lock you out");
+    expect(
+        &shop(third.trim()),
+        &format!("\n  - user: {{name: shop, password_hash: {hash}}}"),
+        "",
+        2,
+        "lock you out",
+    );
     expect(&cluster.cli_as("bob"), " []", "--prune", 1, "uthoriz");
 
     expect(cli, &without(&edited, "- user"), "--prune", 2, "which is not in the file and would be pruned");
@@ -236,8 +243,6 @@ fn routes_and_filters_that_keep_messages_end_only_on_request() {
         }
         expect(cli, &without(&kept, "unrelated"), "--prune", 0, "1 deleted");
     }
-    let grant = "\n  - grant: {user: shpo, kind: topic, name: a, rights: {read: true}}";
-    expect(cli, grant, "--diff", 1, "has a user 'shpo'");
     let queue = "\n  - queue: {name: a, arguments: {x-dead-letter-exchange: typo}}";
     expect(cli, queue, "", 0, "exchange 'typo' does not exist");
 }
