@@ -50,7 +50,7 @@ pub(crate) struct Arguments {
     pub(crate) renamed: Option<(String, String)>,
     /// If not empty, only the offsets of these groups are restored.
     pub(crate) offsets_of: Vec<String>,
-    /// What the restore has to tell its user. The driver sets this, and the finished operation keeps it.
+    /// The notes for the user of a restore. The driver sets them, and the finished operation keeps them.
     pub(crate) notes: Vec<String>,
 }
 

@@ -91,7 +91,7 @@ impl<'a> Search<'a> {
                     }
                 }
                 Record::TopicConfig { topic, .. } if topics.insert(topic) => {
-                    search.compare_topic(Uuid(*topic))
+                    search.compare_topic(Uuid(*topic));
                 }
                 Record::BrokerConfig { node, .. } if nodes.insert(node) => {
                     search.compare_defaults(node.map(NodeId));

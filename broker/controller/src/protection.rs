@@ -52,14 +52,15 @@ fn is_protected(image: &MetadataImage, holder: Holder<'_>) -> bool {
 }
 
 fn error(image: &MetadataImage, holder: Holder<'_>, action: &str) -> CommandError {
-    let (reason, noun) = match holder {
-        Holder::Topic(topic) if topic.config.is_protected => ("is protected", "topic"),
-        Holder::Topic(_) => ("has a protected queue", "queue"),
+    let (topic_hint, queue_hint) = ("`corelane topic unprotect`", "`corelane queue unprotect`");
+    let (reason, hint) = match holder {
+        Holder::Topic(topic) if topic.config.is_protected => ("is protected", topic_hint),
+        Holder::Topic(_) => ("has a protected queue", queue_hint),
         Holder::Queue(queue) if queue.is_delay_queue || !image.is_queue_protected(queue) => {
-            ("has its messages in a protected topic", "topic")
+            ("has its messages in a protected topic", topic_hint)
         }
-        Holder::Queue(_) | Holder::Group(_) => ("is protected", "queue"),
+        Holder::Queue(_) | Holder::Group(_) => ("is protected", queue_hint),
     };
-    let text = format!("{holder} {reason}, so it cannot {action}; run `corelane {noun} unprotect` first");
+    let text = format!("{holder} {reason}, so it cannot {action}; run {hint} first");
     CommandError::new(ErrorCode::PolicyViolation, text)
 }

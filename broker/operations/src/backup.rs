@@ -143,7 +143,7 @@ pub struct Applied {
     pub dead_ends: Vec<String>,
 }
 
-/// What became of a [`Change`].
+/// The outcome of a [`Change`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ChangeOutcome {
@@ -155,7 +155,7 @@ pub enum ChangeOutcome {
     Kept(String),
     /// It was not made, for this reason.
     Rejected(String),
-    /// Its commit has failed for this reason, and may still take effect.
+    /// The commit has failed for this reason, and may still take effect.
     Unconfirmed(String),
     /// It was not attempted, because an earlier change has failed.
     Skipped,
@@ -164,7 +164,7 @@ pub enum ChangeOutcome {
 /// The topics, queues and other holders of messages that can lose some through a change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Losses {
-    /// Their number.
+    /// The number of losses.
     pub count: usize,
     /// The first few, each with the cause.
     pub examples: Vec<String>,

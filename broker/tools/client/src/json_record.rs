@@ -70,7 +70,7 @@ pub enum Line {
     SearchSummary(Value),
 }
 
-/// What a line says about the place of its record. A field that is missing or invalid is `None`.
+/// The origin of a record, as its line gives it. A field that is missing or invalid is `None`.
 pub struct Source {
     /// The partition index.
     pub partition: Option<i32>,

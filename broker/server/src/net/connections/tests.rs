@@ -14,7 +14,9 @@ async fn open(addresses: impl Iterator<Item = [u8; 4]>) -> (Rc<Connections>, Vec
     let from = |address| SocketAddr::from((address, 9));
     let positions = || FetchPositions::new(reactor::resource::MemoryPool::new(1 << 20));
     let open = addresses
-        .map(|address| connections.register(stream.clone(), from(address), ListenerId(0), Service::Kafka, positions()))
+        .map(|address| {
+            connections.register(stream.clone(), from(address), ListenerId(0), Service::Kafka, positions())
+        })
         .collect();
     (connections, open)
 }

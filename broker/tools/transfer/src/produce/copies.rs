@@ -24,7 +24,10 @@ impl CopyWarnings {
         }
         let Some(state) = source.state.as_deref() else { return };
         if matches!(state, "aborted" | "uncommitted") {
-            self.warn(number, "sending records of aborted or open transactions; search --committed omits them");
+            self.warn(
+                number,
+                "sending records of aborted or open transactions; search --committed omits them",
+            );
         }
         let position = source.partition.zip(source.offset);
         let previous = std::mem::replace(&mut self.previous, position);

@@ -85,9 +85,12 @@ async fn delete_all(
     let (mut chunk, mut weight) = (Vec::new(), 0);
     let mut budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
     for OffsetDeleteResponseTopic { name, partitions } in topics {
-        let is_protected = context.shard.with_image(|image| {
-            image.topic(name).is_some_and(|it| image.is_backlog_protected(group, &it.id))
-        });
+        let is_allowed = partitions.iter().any(|partition| partition.error_code == 0);
+        let is_protected = is_allowed
+            && context.shard.with_image(|image| {
+                let topic = image.view_for(&request.session).find(TopicRef::Name(name), Operation::Read);
+                topic.is_ok_and(|it| image.is_backlog_protected(group, &it.id))
+            });
         for partition in partitions {
             if is_protected && partition.error_code == 0 {
                 partition.error_code = ErrorCode::PolicyViolation.code();

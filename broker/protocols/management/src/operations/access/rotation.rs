@@ -31,7 +31,8 @@ pub(super) async fn keep_old(call: &Call, request: KeepOldPassword) -> Reply<boo
         Some((hash, SaltedPassword { salt: salt.bytes.into(), iterations, salted: salted.into() }))
     };
     let passwords = request.passwords.into_iter().map(parse).collect::<Option<_>>();
-    let passwords = passwords.ok_or_else(|| invalid("A password has an invalid mechanism or iteration count."))?;
+    let passwords =
+        passwords.ok_or_else(|| invalid("A password has an invalid mechanism or iteration count."))?;
     call.caller.propose(rotate_password::KeepOldPassword { name: request.user, passwords }).await
 }
 
