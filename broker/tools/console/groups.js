@@ -27,7 +27,7 @@ function nextRecord(id, { topic, partition, position, lag, in_flight }) {
   // POP consumers, which have records in flight, do not read in order.
   if (!(lag > 0) || position == null || in_flight !== undefined) return "";
   const resetTo = (offset) => () => command("group reset", [id], option("--to", `${topic}/${partition}=${offset}`), "--yes");
-  const skip = action("Skip", `Skip the next record of ${topic}-${partition}`, {
+  const skip = action("Skip", `Skip the first record from offset ${position} of ${topic}-${partition}`, {
     warning: "The group never receives this record. Stop its consumers first.",
     args: resetTo(position + 1),
     count: { describe: ([[row]]) => `The committed offset changes from ${row.position} to ${row.new_position}.` },

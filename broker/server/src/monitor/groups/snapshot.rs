@@ -19,6 +19,9 @@ use crate::context::Context;
 use crate::limits::LAG_BATCH_PARTITIONS;
 use crate::yielding;
 
+/// The number of commits that show a standalone consumer. A reset looks like a single one.
+const STANDALONE_COMMITS_MIN: u8 = 3;
+
 /// A group during one measurement.
 pub(super) struct Group {
     pub(super) id: Str,
@@ -26,8 +29,7 @@ pub(super) struct Group {
     /// The partitions, by topic name and index.
     pub(super) partitions: BTreeMap<(Str, i32), Partition>,
     pub(super) last_commit_ms: Option<i64>,
-    /// Whether consumers commit without being members, as they do after `assign()`. A reset is such a commit too, so
-    /// it takes several recent ones.
+    /// Whether consumers commit without being members, as they do after `assign()`.
     pub(super) is_standalone: bool,
     /// Whether no pass has visited the group's coordinator since it loaded its groups.
     pub(super) is_inherited: bool,
@@ -113,13 +115,14 @@ impl Group {
         group.complete_topics(&image, &watch).await;
         let departed_ms = group.membership.departures.last().map_or(0, |departure| departure.at_ms);
         let recent_ms = departed_ms.max(reactor::wall_clock_ms() - context.attention_after_ms());
-        let [_, earlier_ms, latest_ms] = group.summary.commits_ms;
-        if group.last_commit_ms != latest_ms {
-            group.summary.commits_ms = [earlier_ms, latest_ms, group.last_commit_ms];
-        }
+        let summary = &mut group.summary;
+        let is_new =
+            std::mem::replace(&mut summary.last_commit_ms, group.last_commit_ms) != group.last_commit_ms;
+        let is_recent = group.last_commit_ms > Some(recent_ms);
+        summary.commit_count = if is_recent { summary.commit_count.saturating_add(is_new.into()) } else { 0 };
         group.is_standalone = group.membership.members.is_empty()
             && !group.membership.is_rocketmq
-            && group.summary.commits_ms.iter().all(|at_ms| *at_ms > Some(recent_ms));
+            && group.summary.commit_count >= STANDALONE_COMMITS_MIN;
         Some(group)
     }
 

@@ -32,8 +32,10 @@ pub(super) struct GroupSummary {
     pub(super) awaited: Option<(ClientName, i32, i64)>,
     /// The dead letters of a function.
     pub(super) dead_letters: Option<Growth>,
-    /// The times of the latest commits that passes have seen, oldest first.
-    pub(super) commits_ms: [Option<i64>; 3],
+    /// The time of the latest commit, as of the previous pass.
+    pub(super) last_commit_ms: Option<i64>,
+    /// The number of passes that have seen a new commit since the group last had no recent one.
+    pub(super) commit_count: u8,
 }
 
 /// The latest measurement of a group in one partition.
