@@ -145,7 +145,7 @@ impl<'a> Readers<'a> {
             match self.set_offsets(&group, positions).await? {
                 None => _ = restored.insert(group),
                 Some(reason) => {
-                    self.notes.push(format!("group '{group:.100}' was left as it is, because {reason}"))
+                    self.notes.push(format!("group '{group:.100}' was left as it is, because {reason}"));
                 }
             }
         }

@@ -122,7 +122,7 @@ fn topic_is_copied_to_a_file_and_back_with_its_partitions() {
     }
     let record = |number: usize| {
         let (key, value) =
-            ((number > 2).then(|| format!("k{}", number % 7)), (number % 5 > 0).then_some("/wA="));
+            ((number > 2).then(|| format!("k{}", number % 7)), (!number.is_multiple_of(5)).then_some("/wA="));
         let headers = json!([{ "key": "h", "value": "1" }, { "key": "h", "value": null }]);
         json!({ "key": key, "value_base64": value, "headers": headers, "partition": number % 3 }).to_string()
     };

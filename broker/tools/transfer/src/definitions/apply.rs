@@ -134,7 +134,7 @@ fn validate<'a>(
         match outcome {
             ChangeOutcome::Changed(losses) => steps.push((difference, losses)),
             ChangeOutcome::Kept(reason) => {
-                output::note(&output::sanitize(&format!("keeping {}: {reason}", label())))
+                output::note(&output::sanitize(&format!("keeping {}: {reason}", label())));
             }
             ChangeOutcome::Rejected(reason) | ChangeOutcome::Unconfirmed(reason) => {
                 let verb = if difference.action == Action::Delete { "cannot prune " } else { "" };

@@ -142,7 +142,7 @@ fn comparable(definition: &Definition, wanted: &Definition) -> Map<String, Value
     for (name, value) in fields {
         match value {
             Value::Object(members) => {
-                flat.extend(members.into_iter().map(|(key, it)| (format!("{name}.{key}"), it)))
+                flat.extend(members.into_iter().map(|(key, it)| (format!("{name}.{key}"), it)));
             }
             value => _ = flat.insert(name, value),
         }
