@@ -125,7 +125,7 @@ impl PendingTombstones {
             Ok(_) if missing == 0 => {}
             Ok(_) => note(&format!("found no record in {topic} for {}", pluralize(missing, "deleted key"))),
             Err(error) if error.has_code(&[ErrorCode::TopicAuthorizationFailed]) => {
-                self.is_search_denied = true
+                self.is_search_denied = true;
             }
             Err(error) => {
                 note(&format!(
