@@ -109,6 +109,8 @@ class ConsoleTestCase(BrokerTestCase):
         command_line = dialog.locator("pre").inner_text()
         submit.click()
         expect(dialog).to_contain_text(outcome)
+        # The count can show an error before the command ends, and a running dialog ignores Escape.
+        expect(dialog.locator("[inert]")).to_have_count(0)
         self.page.keyboard.press("Escape")
         expect(self.page.locator("dialog")).to_have_count(0)
         return command_line
