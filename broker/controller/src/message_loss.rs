@@ -49,7 +49,7 @@ pub enum Holder<'a> {
 
 /// A way in which a change can delete messages.
 pub struct Loss<'a> {
-    /// What loses the messages.
+    /// The topic, queue or group that loses messages.
     pub holder: Holder<'a>,
     /// A clause such as "it retains less".
     pub cause: &'static str,
@@ -374,7 +374,7 @@ fn may_take(vhost: &Vhost, kind: ExchangeKind, binding: &Binding, key: &Str) -> 
     }
 }
 
-/// Returns an exchange together with those that pass messages to it, directly or through others.
+/// Returns an exchange and all exchanges that route messages to it, directly or indirectly.
 fn upstream_of(vhost: &Vhost, exchange: &Str) -> BTreeSet<Str> {
     let mut by_alternate = BTreeMap::<&Str, Vec<Str>>::new();
     for exchange in vhost.exchanges.values() {

@@ -209,7 +209,7 @@ pub struct RetainedMessage {
     pub client_id: String,
     /// The beginning of the payload, as text.
     pub preview: String,
-    /// The same bytes in Base64, if they are not valid UTF-8.
+    /// The beginning of the payload in Base64, if it is not valid UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preview_base64: Option<String>,
 }

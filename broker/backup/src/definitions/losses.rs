@@ -1,4 +1,4 @@
-//! Lists the messages that a change can delete: those that [`message_loss`] finds, and those of MQTT clients and
+//! Lists the messages that a change can delete: the findings of [`message_loss`], and the messages of MQTT clients and
 //! temporary queues, which cannot be protected.
 
 use broker_controller::command::CommandContext;
