@@ -69,7 +69,8 @@ Settings are validated at startup:
   acknowledge records before they are synced, use [`durability=async`](../develop/async-durability.md). For replication,
   see [the cluster guide](../operate/cluster.md).
 
-The *update mode* column shows how a setting can be changed:
+A `short` has 16 bits, an `int` 32 and a `long` 64, and a `list` is separated by commas. The *update mode* column shows
+how a setting can be changed:
 
 | update mode | how to change it |
 |---|---|
@@ -199,22 +200,30 @@ fn section_of(name: &str) -> Option<&'static str> {
 
 fn section(page: &mut String, title: &str, table: &[Definition]) {
     // Writing to a `String` cannot fail.
-    let _ = write!(
-        page,
-        "\n## {title}\n\n| setting | type | default | allowed values | update mode \
-         |\n|---|---|---|---|---|\n"
-    );
+    let _ = write!(page, "\n## {title}\n\n| setting | values | default | update mode |\n|---|---|---|---|\n");
     for definition in table {
         let _ = writeln!(
             page,
-            "| `{}`<br>{} | {} | {} | {} | {} |",
+            "| `{}`<br>{} | {} | {} | {} |",
             definition.name,
             definition.doc.trim(),
-            definition.kind.name().to_ascii_lowercase(),
+            format_values(definition),
             definition.default.map_or_else(|| "not set".to_owned(), format_default),
-            definition.allowed(),
             format_update_mode(definition),
         );
+    }
+}
+
+/// Returns a setting's type with the bounds that the type does not imply, or else its choices.
+fn format_values(definition: &Definition) -> String {
+    let kind = definition.kind.name().to_ascii_lowercase();
+    let allowed = definition.allowed();
+    if let Some(bounds) = allowed.strip_prefix("an integer") {
+        return kind + &bounds.trim_end_matches(" to 2147483647").replace("of at least", "from");
+    }
+    match allowed.as_str() {
+        "true or false" | "a string" | "a comma-separated list" => kind,
+        _ => allowed,
     }
 }
 
