@@ -77,7 +77,8 @@ class Logins(ProxyTest):
                 self.broker.cli("user", *change.format(login[0], topic).split())
                 self.eventually(lambda: poll(f"/topics/{topic}/records").status_code == status)
                 self.post(topic, "secret")
-                self.assertEqual(waiting.result().status_code, status)
+                # A deleted user's poll gets 403 if the broker checks its grants before it closes the connection.
+                self.assertIn(waiting.result().status_code, (status, 403))
 
     def test_bearer_token(self):
         topic = self.topic()
