@@ -146,9 +146,10 @@ run_stages() {
     done
     for stage in "${failed[@]}"; do
         printf '\n=== output of failed stage %s\n' "$stage"
-        grep -E "panicked at|FAILED|^error|over 60 seconds" "$WORK/log-$stage" | cut -c 1-300 | tail -n 20 || true
+        tail -n 15 "$WORK/log-$stage" | cut -c 1-200
         echo ...
-        tail -n 30 "$WORK/log-$stage" | cut -c 1-300
+        grep -E "panicked at|FAILED|^(FAIL|ERROR): |^[A-Za-z.]*Error|^error|over 60 seconds" "$WORK/log-$stage" |
+            cut -c 1-300 | tail -n 20 || true
     done
     printf '%s\n' "" "${times[@]}" "$(printf '%-14s %5d s' total $SECONDS)"
     [ ${#failed[@]} -eq 0 ] || echo "failed: ${failed[*]}"
