@@ -183,8 +183,8 @@ budgets! {
         holds: "Records of memory topics",
         full: "The oldest are evicted";
     Timers "timers" = pool(scaled(1, 16, 16)).in_headroom(),
-        holds: "New timers",
-        full: "Smaller files are written";
+        holds: "New timers, and delayed records that are due soon",
+        full: "Smaller files are written, and records are read again";
     KeyIndex "key_index" = pool(scaled(1, 16, 16)).in_headroom(),
         holds: "New entries of key indexes",
         full: "Smaller files are written";
