@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Shows that an AMQP client logs in with an OAuth token, is confined to its scopes, and must refresh it in time.
-# See docs/develop/amqp/oauth.md.
+# See docs/develop/amqp/tls.md.
 # Usage: examples/amqp-oauth.sh [KAFKA_PORT [AMQP_PORT]], with corelane and openssl on the PATH, after `pip install pika`.
 set -euo pipefail
 export CORELANE_BOOTSTRAP=127.0.0.1:${1:-9092}

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Shows that a queue with asynchronous replication loses nothing in a rolling restart. The STOMP client is Bash itself.
-# See docs/develop/async-replication.md.
+# See docs/develop/async-durability.md.
 # Usage: examples/async-replication.sh [FIRST_PORT], with corelane on the PATH. It uses six consecutive ports.
 set -euo pipefail
 first=${1:-9092}

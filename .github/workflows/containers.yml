@@ -1,4 +1,4 @@
-# Runs the two container recipes of docs/develop/test-containers.md, which .ci/run cannot do without Docker.
+# Runs the two container recipes of docs/develop/testing.md, which .ci/run cannot do without Docker.
 #
 # A service container must come from a registry. To run that job, set the repository variable CORELANE_IMAGE to the
 # full name of an image in GitHub's container registry. The first job then pushes to it.

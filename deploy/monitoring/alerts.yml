@@ -136,7 +136,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: '{{ $labels.instance }} has truncated {{ $value }} committed records'
-          description: 'A new leader lacked acknowledged records. The node saved them in its data directory, under truncated/. See docs/operate/recover-records.md.'
+          description: 'A new leader lacked acknowledged records. The node saved them in its data directory, under truncated/. See docs/operate/disaster-recovery.md#recover-truncated-records.'
 
       - alert: CorelaneRecordsMayBeLost
         expr: max by (job) (corelane_loss_reports) > 0
@@ -144,7 +144,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: '{{ $labels.job }} has {{ $value }} loss reports'
-          description: 'Replicas have truncated records that may have been acknowledged. List them with `corelane cluster losses`, recover them, and run `corelane cluster clear-losses`. See docs/operate/recover-records.md.'
+          description: 'Replicas have truncated records that may have been acknowledged. List them with `corelane cluster losses`, recover them, and run `corelane cluster clear-losses`. See docs/operate/disaster-recovery.md#recover-truncated-records.'
 
       - alert: CorelaneAsyncUncleanStop
         expr: corelane_async_unclean_stop > 0 and on (job, instance) time() - process_start_time_seconds < 3600
@@ -236,7 +236,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: 'The oldest unfinished record of share group {{ $labels.group }} on topic {{ $labels.topic }} is {{ $value | humanizeDuration }} old'
-          description: '`corelane queue describe` shows what the records wait for. See docs/troubleshoot/queue-falls-behind.md.'
+          description: '`corelane queue describe` shows what the records wait for. See docs/troubleshoot/queues.md#a-queue-falls-behind.'
 
       - alert: CorelaneQueueLocksExpire
         expr: >-
@@ -246,7 +246,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: '{{ $value | humanizePercentage }} of the deliveries to share group {{ $labels.group }} on topic {{ $labels.topic }} end with an expired lock'
-          description: 'Records may be processed several times. See docs/troubleshoot/record-locks-expire.md.'
+          description: 'Records may be processed several times. See docs/troubleshoot/queues.md#a-share-group-delivers-records-several-times.'
 
       - alert: CorelaneQueueBlockedByKey
         expr: sum by (job, group, topic) (corelane_queue_blocked_partitions) > 0
@@ -254,7 +254,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: 'A key blocks {{ $value }} partitions of topic {{ $labels.topic }} for share group {{ $labels.group }}'
-          description: '`corelane queue describe` shows the key and the offset. See "A key blocks a queue" in docs/troubleshoot/queue-falls-behind.md.'
+          description: '`corelane queue describe` shows the key and the offset. See "A key blocks a queue" in docs/troubleshoot/queues.md.'
 
       - alert: CorelaneDeadLettersWaiting
         expr: sum by (job, group, topic) (corelane_queue_dead_letter_waiting_records) > 0
@@ -262,7 +262,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: '{{ $value }} dead letters of share group {{ $labels.group }} on topic {{ $labels.topic }} cannot be written'
-          description: 'The records are kept. `corelane queue describe` shows the reason. See "Dead letters cannot be written" in docs/troubleshoot/queue-falls-behind.md.'
+          description: 'The records are kept. `corelane queue describe` shows the reason. See "Dead letters cannot be written" in docs/troubleshoot/queues.md.'
 
       - alert: CorelaneDeadLetterRateHigh
         expr: >-
@@ -274,7 +274,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: '{{ $value | humanizePercentage }} of the records of share group {{ $labels.group }} on topic {{ $labels.topic }} become dead letters'
-          description: '`corelane queue dead-letters` shows the records and the reasons. See "A queue gives up records" in docs/troubleshoot/queue-loses-records.md.'
+          description: '`corelane queue dead-letters` shows the records and the reasons. See "A queue gives up records" in docs/troubleshoot/queues.md.'
 
       # In the rules about discards, the part after `or` covers a series that is already above 0 at its first scrape.
       - alert: CorelaneQueueDiscardsRecords
@@ -286,7 +286,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: 'Share group {{ $labels.group }} has given up records of topic {{ $labels.topic }} without a dead-letter topic'
-          description: '`corelane redrive --group GROUP --dead` delivers them again. See "A queue gives up records" in docs/troubleshoot/queue-loses-records.md.'
+          description: '`corelane redrive --group GROUP --dead` delivers them again. See "A queue gives up records" in docs/troubleshoot/queues.md.'
 
       - alert: CorelaneQueueLosesRecords
         expr: >-
@@ -297,7 +297,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: 'Records of topic {{ $labels.topic }} were deleted before share group {{ $labels.group }} had processed them'
-          description: 'Raise the retention of the topic, or add consumers. See "A queue loses records to retention" in docs/troubleshoot/queue-loses-records.md.'
+          description: 'Raise the retention of the topic, or add consumers. See "A queue loses records to retention" in docs/troubleshoot/queues.md.'
 
       # This rule also covers the resources that have no series of their own.
       - alert: CorelaneMessagesDiscarded
@@ -328,7 +328,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: 'MQTT subscribers of {{ $labels.job }} keep missing messages, because they are too slow at QoS 0 or their sessions are full'
-          description: 'See docs/troubleshoot/mqtt-message-missing.md.'
+          description: 'See docs/troubleshoot/missing-messages.md#an-mqtt-message-does-not-arrive.'
 
       - alert: CorelaneMqttPublishesDenied
         expr: >-
@@ -355,7 +355,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: 'Queues use {{ $value | humanizePercentage }} of their memory on a shard of {{ $labels.instance }}'
-          description: 'At 87.5%, large queues deliver no new records. At the limit, no queue is created. See docs/troubleshoot/queue-memory.md.'
+          description: 'At 87.5%, large queues deliver no new records. At the limit, no queue is created. See docs/troubleshoot/queues.md#queues-run-out-of-memory.'
 
       - alert: CorelaneSelectorStalled
         expr: sum by (job, instance) (increase(corelane_amqp_stalled_searches_total[30m])) > 0
@@ -363,7 +363,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: 'A selector or browser on {{ $labels.instance }} has no memory to search further'
-          description: 'The log names the queue. See "A selector stops searching" in docs/troubleshoot/queue-memory.md.'
+          description: 'The log names the queue. See "A selector stops searching" in docs/troubleshoot/queues.md.'
 
   # Each node reports the timers of the partitions that it leads.
   - name: corelane-timers
@@ -424,7 +424,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: 'Exchange {{ $labels.exchange }} in virtual host {{ $labels.vhost }} keeps dropping messages that match no binding'
-          description: 'See docs/troubleshoot/amqp-message-missing.md. Exclude exchanges from this rule if their subscribers are optional.'
+          description: 'See docs/troubleshoot/missing-messages.md#an-amqp-message-does-not-arrive. Exclude exchanges from this rule if their subscribers are optional.'
 
       - alert: CorelaneJmsCommitsInDoubt
         expr: sum by (job) (increase(corelane_amqp10_commits_in_doubt_total[15m])) > 0
@@ -458,7 +458,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: 'Records were deleted before queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} had delivered them'
-          description: 'Raise the retention of its topic, or add consumers. See "A queue loses records to retention" in docs/troubleshoot/queue-loses-records.md.'
+          description: 'Raise the retention of its topic, or add consumers. See "A queue loses records to retention" in docs/troubleshoot/queues.md.'
 
       - alert: CorelaneMqttMemoryHigh
         expr: max by (job, instance, kind) (corelane_memory_used_bytes{kind=~"mqtt_sessions|mqtt_retained"} / corelane_memory_limit_bytes) > 0.65
@@ -607,4 +607,4 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: 'Topic {{ $labels.topic }} has new dead letters'
-          description: 'Its consumer group gave up on these messages. See docs/troubleshoot/rocketmq-message-missing.md.'
+          description: 'Its consumer group gave up on these messages. See docs/troubleshoot/missing-messages.md#a-rocketmq-message-does-not-arrive.'

@@ -9,7 +9,7 @@ import org.apache.rocketmq.remoting.protocol.RemotingCommand;
 
 /**
  * The {@code authenticationProvider} of rocketmq-proxy 5.5.0. It closes two ways in which a client with any valid key
- * could exceed its permissions. See docs/operate/secure-rocketmq-proxy.md.
+ * could exceed its permissions. See docs/operate/secure-rocketmq.md.
  */
 public class ClientGuard extends DefaultAuthenticationProvider {
     /** The proxy authorizes the user in this header, and sets it only if the client has not sent it. */

@@ -1,4 +1,4 @@
-<!-- See docs/develop/test-containers.md. Usage: mvn test, with Docker and the image corelane. -->
+<!-- See docs/develop/testing.md. Usage: mvn test, with Docker and the image corelane. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>example</groupId>

@@ -159,7 +159,7 @@ class Corelane(Side):
             broker.destroy()
 
     def grant(self, broker):
-        """Follows docs/operate/secure-rocketmq-proxy.md. The proxy may use all names, so only it restricts `user`."""
+        """Follows docs/operate/secure-rocketmq.md. The proxy may use all names, so only it restricts `user`."""
         broker.cli("user", "grant", self.proxy_user, "read,write,manage", "--topic", "DefaultHeartBeatSyncerTopic")
         broker.cli("user", "grant", self.proxy_user, "read", "--group", "CID_DefaultHeartBeatSyncerTopic")
         broker.cli("user", "grant", self.proxy_user, "read,write", "--topic", "*", "--group", "*")
