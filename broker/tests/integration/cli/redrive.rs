@@ -122,7 +122,7 @@ fn expired_record_gets_a_new_time_to_live() {
     broker.await_figure("dead", 1);
     assert_eq!(broker.json("queue dead-letters billing")["dead_letters"][0]["reason"], "expired");
     broker.text("redrive --from dlq.orders");
-    assert_eq!(broker.text("consume orders --share-group billing --exit"), "old\n");
+    assert_eq!(broker.text("consume orders --share-group billing -n 1"), "old\n");
 }
 
 fn two_hours_ago() -> u64 {
