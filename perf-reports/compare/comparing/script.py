@@ -3,6 +3,7 @@
 import argparse
 import pathlib
 import signal
+import statistics
 import subprocess
 import sys
 
@@ -66,6 +67,11 @@ def reject_unknown(parser, kind, requested, known):
 def alternating(items, round_index):
     """Reverses the order in every other round, so that no broker always runs first."""
     return list(items)[:: -1 if round_index % 2 else 1]
+
+
+def summary(values, digits):
+    """Formats the median and the range of samples."""
+    return f"{statistics.median(values):,.{digits}f} [{min(values):,.{digits}f}-{max(values):,.{digits}f}]"
 
 
 def spawn(cleanup, command):
