@@ -109,12 +109,12 @@ mod tests {
 
     #[test]
     fn admin_api_page_is_up_to_date() {
-        let mut table = "| Endpoint | Purpose | Command |\n|---|---|---|\n".to_owned();
+        let mut table = "| Endpoint | Command |\n|---|---|\n".to_owned();
         for endpoint in endpoints::all() {
-            let (method, path, summary) = (endpoint.method(), endpoint.path(), endpoint.summary);
+            let (method, path) = (endpoint.method(), endpoint.path());
             let command =
                 if endpoint.command.is_empty() { String::new() } else { format!("`{}`", endpoint.command) };
-            writeln!(table, "| `{method} {path}` | {summary} | {command} |").unwrap();
+            writeln!(table, "| `{method} {path}` | {command} |").unwrap();
         }
         let page = golden::read_page(PAGE);
         let (before, rest) = page.split_once(BEGIN).expect(BEGIN);

@@ -33,7 +33,7 @@ fn compatibility_doc_matches_handler_table() {
     let kafka_apis = kafka_api_versions().api_keys;
     let is_in_kafka = |key: ApiKey| kafka_apis.iter().any(|api| api.api_key == key.key());
     assert!(table::rows().iter().all(|row| is_in_kafka(row.key) != row.key.is_extension()));
-    let mut expected = "| key | API | Kafka 4.3 | Corelane |\n|---|---|---|---|\n".to_owned();
+    let mut expected = "| API (key) | Versions |\n|---|---|\n".to_owned();
     for kafka in kafka_apis {
         let key = ApiKey::try_from(kafka.api_key).unwrap();
         let ours = match table::rows().iter().find(|row| row.key == key) {
@@ -41,7 +41,8 @@ fn compatibility_doc_matches_handler_table() {
             Some(row) => range(*row.advertised.start(), *row.advertised.end()),
         };
         let theirs = range(kafka.min_version, kafka.max_version);
-        writeln!(expected, "| {} | {key} | {theirs} | {ours} |", kafka.api_key).unwrap();
+        let difference = if ours == theirs { String::new() } else { format!(" (Kafka: {theirs})") };
+        writeln!(expected, "| {key} ({}) | {ours}{difference} |", kafka.api_key).unwrap();
     }
     let page = fs::read_to_string(root().join("docs/reference/compatibility.md")).unwrap();
     assert!(
