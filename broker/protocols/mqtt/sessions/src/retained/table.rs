@@ -16,6 +16,8 @@ use crate::Publication;
 
 /// The memory of an entry in [`Table::bytes_by_client`]. Every message is charged for one.
 const CLIENT_ENTRY_BYTES: usize = 32;
+/// The number of topics that a scan steps over before it searches the map, which costs about as much.
+const STEPS_BEFORE_SEEK: usize = 4;
 
 /// The last retained message of every topic.
 #[derive(Default)]
@@ -147,23 +149,16 @@ impl Table {
 
     /// Examines the next topics after `after`, and returns the unexpired matches, of which there may be none.
     ///
-    /// Only topics that start with the levels before the filter's first wildcard are examined.
+    /// It skips the subtrees that cannot match, so the work follows the matches and the distinct names at `+` levels.
     pub(super) fn scan(&self, vhost: &str, filter: &str, after: Option<&str>, now_ms: i64) -> Page {
         let (mut page, mut page_bytes) = (Page::default(), 0);
         let Some(messages) = self.vhosts.get(vhost) else { return page };
-        // The filter `a/#` also matches `a`, which sorts before all topics with the prefix `a/`.
-        let exact =
-            messages.get_key_value(filter.strip_suffix("/#").unwrap_or(filter)).filter(|_| after.is_none());
-        let prefixed = filter.split_once(['+', '#']).into_iter().flat_map(|(prefix, _)| {
-            let start = after.filter(|after| *after >= prefix).map_or(Included(prefix), Excluded);
-            messages
-                .range::<str, _>((start, Unbounded))
-                .take_while(move |(topic, _)| topic.starts_with(prefix))
-        });
-        for (examined, (topic, (Message { publication, .. }, _))) in
-            (1..).zip(exact.into_iter().chain(prefixed))
-        {
-            if matches(filter, topic) && !publication.is_expired(now_ms) {
+        let mut rest = messages.range::<str, _>((after.map_or(Unbounded, Excluded), Unbounded));
+        let mut next = rest.next();
+        for examined in 1.. {
+            let Some((topic, (Message { publication, .. }, _))) = next else { break };
+            let is_match = matches(filter, topic);
+            if is_match && !publication.is_expired(now_ms) {
                 page.publications.push(Arc::clone(publication));
                 page_bytes += publication.bytes();
             }
@@ -171,6 +166,17 @@ impl Table {
                 page.next = Some(topic.clone());
                 break;
             }
+            next = match if is_match { Skip::Nothing } else { Skip::after(topic, filter) } {
+                Skip::Nothing => rest.next(),
+                Skip::To(start) => {
+                    let near = rest.by_ref().take(STEPS_BEFORE_SEEK).find(|(topic, _)| **topic >= start);
+                    near.or_else(|| {
+                        rest = messages.range::<str, _>((Included(start.as_str()), Unbounded));
+                        rest.next()
+                    })
+                }
+                Skip::Rest => None,
+            };
         }
         page
     }
@@ -198,6 +204,41 @@ impl Table {
     /// Returns the names of the virtual hosts that have messages.
     pub(super) fn vhosts(&self) -> impl Iterator<Item = &str> {
         self.vhosts.keys().map(String::as_str)
+    }
+}
+
+/// Which of the topics that follow a mismatch cannot match either.
+enum Skip {
+    Nothing,
+    /// Those that sort before this text.
+    To(String),
+    Rest,
+}
+
+impl Skip {
+    /// Decides by the first level at which `topic` differs from `filter`.
+    fn after(topic: &str, filter: &str) -> Self {
+        if topic.starts_with('$') && filter.starts_with(['+', '#']) {
+            return Self::To("%".to_owned());
+        }
+        let mut start = 0;
+        for expected in filter.split('/') {
+            let Some((parent, rest)) = topic.split_at_checked(start) else { return Self::Nothing };
+            let level = rest.split_once('/').map_or(rest, |(level, _)| level);
+            if expected != "+" && expected != level {
+                if rest < expected {
+                    return Self::To([parent, expected].concat());
+                }
+                // Siblings such as `a.b` sort between `a` and its children.
+                if rest.strip_prefix(expected).is_some_and(|suffix| suffix < "/") {
+                    return Self::To([parent, expected, "/"].concat());
+                }
+                break;
+            }
+            start += level.len() + 1;
+        }
+        // No later topic below this parent matches, and `0` is the character after `/`.
+        start.checked_sub(1).map_or(Self::Rest, |end| Self::To([&topic[..end], "0"].concat()))
     }
 }
 
@@ -248,6 +289,53 @@ mod tests {
             }
             assert_eq!((table.messages, table.bytes, table.vhosts().count()), (0, 0, 0));
             assert!(table.bytes_by_client.is_empty());
+        }
+    }
+
+    #[test]
+    fn skipping_misses_no_match() {
+        let paths = |levels: &[&str]| {
+            let mut paths: Vec<String> = levels.iter().map(|level| (*level).to_owned()).collect();
+            for parent in 0..levels.len() * (1 + levels.len()) {
+                for level in levels {
+                    paths.push(format!("{}/{level}", paths[parent]));
+                }
+            }
+            paths.retain(|path| !path.is_empty());
+            paths.sort();
+            paths
+        };
+        let filters = paths(&["", "#", "$", "+", "a", "a."]);
+        for stride in [1, 2, 5] {
+            let (mut table, ledger) = (Table::default(), Ledger::new(MemoryScale::STANDARD));
+            let topics: Vec<_> =
+                paths(&["", "$", "%", "a", "a.", "a0", "é"]).into_iter().step_by(stride).collect();
+            for topic in &topics {
+                table.apply(&message("/", topic, 1), &ledger);
+            }
+            for filter in filters.iter().filter(|filter| wire_mqtt::topic::is_valid_filter(filter)) {
+                let page = table.scan("/", filter, None, 0);
+                let expected: Vec<_> = topics.iter().filter(|topic| matches(filter, topic)).collect();
+                assert_eq!(
+                    page.publications.iter().map(|it| &it.topic).collect::<Vec<_>>(),
+                    expected,
+                    "{filter}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn few_matches_in_a_large_table_take_one_step() {
+        let (mut table, ledger) = (Table::default(), Ledger::new(MemoryScale::STANDARD));
+        for device in 0..10 * MESSAGES_PER_STEP {
+            table.apply(&message("/", &format!("site/{}/device/{device}/state", device % 100), 1), &ledger);
+        }
+        for (filter, count) in
+            [("site/+/device/7/state", 1), ("+/+/+/7/#", 1), ("site/+", 0), ("+/7/+/107/+", 1)]
+        {
+            let page = table.scan("/", filter, None, 0);
+            assert_eq!((page.publications.len(), page.next), (count, None), "{filter}");
         }
     }
 
