@@ -6,7 +6,7 @@ use rdkafka::producer::Producer as _;
 use testkit::admin::Admin;
 use testkit::records::{self as client, Record, TIMEOUT, now_ms};
 use testkit::share::{ACCEPT, ShareGroup, TOPIC_RESOURCE, try_set_configs};
-use testkit::{Broker, eventually};
+use testkit::{Broker, eventually, metrics};
 use wire::kafka::ErrorCode;
 use wire::kafka::batch_builder::{BatchBuilder, Producer};
 use wire::kafka::compression::Codec;
@@ -99,6 +99,24 @@ fn cancellation_is_idempotent_and_fails_after_delivery() {
         assert!(message.contains(header) && message.contains(reason), "{message}");
     }
     broker.await_log("x-timer-cancel=1: the record was already delivered");
+}
+
+#[test]
+fn records_that_were_read_ahead_are_delivered_in_order_unless_they_are_canceled() {
+    let (broker, topic) = set_up_before_due(1_000, |delay_ms| {
+        let broker = Broker::spawn(&[]);
+        let topic = Topic::create(&broker, &[DELAY_ENABLED]);
+        let spec = |value: &str, extra_ms: i64| format!("{value} x-delay={}", delay_ms + extra_ms);
+        topic.send(&[&spec("third", 200), "first x-delay=1", &spec("canceled", 100), &spec("second", 0)]);
+        topic.read(0, 1);
+        topic.try_cancel(&["- x-timer-cancel=2"])?;
+        Some((broker, topic))
+    });
+    assert_eq!(topic.values(3), ["first", "second", "third"]);
+    let memory = || metrics::samples(&broker, "corelane_memory_used_bytes");
+    eventually("the memory is released", || {
+        memory().iter().all(|(labels, bytes)| !labels.contains("\"timers\"") || *bytes == 0.0)
+    });
 }
 
 #[test]

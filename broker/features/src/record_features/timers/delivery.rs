@@ -1,10 +1,12 @@
 //! Delivers due records on the leader, by appending visible copies of them.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::io::{Cursor, Write as _};
 use std::time::Duration;
 
 use broker_config::log;
+use broker_ledger::Budget;
 use broker_server::append::record_append_metrics;
 use broker_server::context::Context;
 use broker_shard::Acks;
@@ -18,16 +20,17 @@ use reactor::resource::ClientKey;
 use storage::{Purpose, StageError, Weight};
 use tracing::error;
 use wire::kafka::compression::Codec;
-use wire::kafka::hidden::{MARK_HEADER, Mark};
+use wire::kafka::hidden::{MARK_HEADER, Mark, first_offset};
 use wire::kafka::record_batch::{
     Attributes, BatchError, BatchHeader, HEADER_LEN, NO_PRODUCER_ID, NO_SEQUENCE, TimestampType,
 };
-use wire::kafka::record_view::{HeaderView, RecordHead, write_record};
+use wire::kafka::record_view::{HeaderView, RecordHead, RecordView, write_record};
 use wire::kafka::reserved_headers::{DELAY, DELAY_LEVEL, DELIVER_AT, HALF, ORIGIN_OFFSET, SENT_AT};
 
 use super::copy_space::COPY_GROWTH_BYTES;
 use super::leader::{DecisionLock, Outcome};
-use super::records::{ReadRecords, StoredRecord, read_records};
+use super::read_ahead::ReadAhead;
+use super::records::{Bystanders, ReadRecords, StoredRecord, read_records_with};
 use super::state::Timer;
 use super::{ReplicaTimers, now_ms};
 use crate::Features;
@@ -53,13 +56,17 @@ impl ReplicaTimers {
     /// Delivers due records whenever this replica is the leader.
     pub(super) async fn deliver(&self, features: &Features) {
         let mut count = limits::DUE_TIMERS_MAX.count();
+        let shard = &features.context.shard;
+        let memory = shard.ledger.pool(Budget::Timers).empty_charge(&shard.memory_owner(self.partition.id));
+        let mut ahead = ReadAhead::new(memory);
         loop {
+            self.refresh(&mut ahead);
             if self.next_due(1).is_empty() {
                 self.changed.notified().await;
                 continue;
             }
             let permit = features.timers.delivery_permits.0.acquire(1).await;
-            let delivered = self.deliver_next(&features.context, &mut count).await;
+            let delivered = self.deliver_next(&features.context, &mut count, &mut ahead).await;
             drop(permit);
             match delivered {
                 Ok(()) => reactor::yield_if_needed().await,
@@ -68,8 +75,19 @@ impl ReplicaTimers {
         }
     }
 
+    fn refresh(&self, ahead: &mut ReadAhead) {
+        let leadership = self.is_up_to_date().then(|| self.partition.leadership());
+        ahead.refresh(leadership, |offset| self.is_deliverable(offset));
+    }
+
     /// Delivers up to `count` records, and adjusts `count` to their size.
-    async fn deliver_next(&self, context: &Context, count: &mut usize) -> Result<(), AppendError> {
+    async fn deliver_next(
+        &self,
+        context: &Context,
+        count: &mut usize,
+        ahead: &mut ReadAhead,
+    ) -> Result<(), AppendError> {
+        self.refresh(ahead);
         let (mut timers, leadership) = (self.next_due(*count), self.partition.leadership());
         reactor::yield_if_needed().await;
         let mut offsets: Vec<i64> = timers.iter().map(|timer| timer.offset).collect();
@@ -80,7 +98,7 @@ impl ReplicaTimers {
             let mut seen = BTreeSet::new();
             timers.retain(|timer| seen.insert(timer.offset));
         }
-        let read = self.read_pending(&offsets, count).await;
+        let read = self.read_due(&timers, count, ahead).await;
         let Some(read) = read.filter(|_| self.partition.leadership() == leadership) else { return Ok(()) };
         self.drop_missing(context, &read.missing);
         self.postpone(read.failed.iter().map(|(offset, _)| *offset));
@@ -105,12 +123,49 @@ impl ReplicaTimers {
         Ok(())
     }
 
+    /// Like [`Self::read_pending`], but takes the records of `timers` from `ahead` if it has them, and adds the later
+    /// records of the batches that it reads.
+    async fn read_due(
+        &self,
+        timers: &[Timer],
+        count: &mut usize,
+        ahead: &mut ReadAhead,
+    ) -> Option<ReadRecords> {
+        let (current, log_start) = (*timers.iter().max()?, self.partition.log.start_offset().0);
+        let (mut kept, mut offsets, mut budget) =
+            (Vec::new(), Vec::new(), YieldBudget::every(RECORDS_PER_YIELD));
+        for timer in timers {
+            match ahead.take(*timer).filter(|record| record.offset >= log_start) {
+                Some(record) => kept.push(record),
+                None => offsets.push(timer.offset),
+            }
+            budget.step().await;
+        }
+        let ahead = RefCell::new(ahead);
+        let keep = |header: &BatchHeader, record: &RecordView<'_>| {
+            let Some(Mark::Delayed { due_ms }) = Mark::of(header, record) else { return };
+            let timer = Timer { due_ms, offset: first_offset(header, record) };
+            if ahead.borrow().wants(timer, current) && self.is_deliverable(timer.offset) {
+                ahead.borrow_mut().insert(timer, StoredRecord::new(header, record), current);
+            }
+        };
+        let mut read = self.read_pending(&offsets, count, Some(&keep)).await?;
+        read.records.append(&mut kept);
+        read.records.sort_unstable_by_key(|record| record.first_offset);
+        Some(read)
+    }
+
     /// Reads the records with `first_offsets` from their locations, and sets `count` to the number of such records that
     /// fit into one step. The result names and orders them by their first offsets.
     ///
     /// The records are read in log order, so each batch is read once. The more there are, the more share a read.
     /// Returns `None` if they do not all fit, or if one was relocated and deleted meanwhile. The caller then retries.
-    pub(super) async fn read_pending(&self, first_offsets: &[i64], count: &mut usize) -> Option<ReadRecords> {
+    pub(super) async fn read_pending(
+        &self,
+        first_offsets: &[i64],
+        count: &mut usize,
+        bystanders: Option<Bystanders<'_>>,
+    ) -> Option<ReadRecords> {
         let (mut located, mut budget) =
             (Vec::with_capacity(first_offsets.len()), YieldBudget::every(RECORDS_PER_YIELD));
         for &first_offset in first_offsets {
@@ -119,7 +174,7 @@ impl ReplicaTimers {
         }
         located.sort_unstable();
         let locations: Vec<i64> = located.iter().map(|(location, _)| *location).collect();
-        let mut read = read_records(&self.partition, &locations, STEP_BYTES_MAX).await;
+        let mut read = read_records_with(&self.partition, &locations, STEP_BYTES_MAX, bystanders).await;
         if let Some(fitting) = (read.records.len() * STEP_BYTES_MAX).checked_div(read.bytes) {
             *count = (fitting * 7 / 8).max(1);
         }

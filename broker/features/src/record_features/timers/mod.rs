@@ -27,6 +27,7 @@ pub(crate) mod marking;
 pub mod metrics;
 mod moves;
 mod parking;
+mod read_ahead;
 pub mod records;
 mod relocation;
 mod replay;

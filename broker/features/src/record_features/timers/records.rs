@@ -13,6 +13,9 @@ const READ_AHEAD_BYTES: usize = 128 << 10;
 /// The distance up to which two offsets count as near.
 const NEAR_OFFSETS: i64 = 32;
 
+/// Receives the records that a read passes over, each with the header of its batch.
+pub(super) type Bystanders<'a> = &'a dyn Fn(&BatchHeader, &RecordView<'_>);
+
 /// A copy of one record of the log.
 pub struct StoredRecord {
     /// The record's offset.
@@ -69,14 +72,26 @@ impl StoredRecord {
 
 /// Reads the committed records at `offsets`, which must be strictly ascending. Stops after the record that takes the
 /// total size above `bytes_max`, so the result may not mention the later offsets.
-pub async fn read_records(partition: &Partition, mut offsets: &[i64], bytes_max: usize) -> ReadRecords {
+pub async fn read_records(partition: &Partition, offsets: &[i64], bytes_max: usize) -> ReadRecords {
+    read_records_with(partition, offsets, bytes_max, None).await
+}
+
+/// Like [`read_records`], but passes the other records of the same batches to `bystanders`.
+pub(super) async fn read_records_with(
+    partition: &Partition,
+    mut offsets: &[i64],
+    bytes_max: usize,
+    bystanders: Option<Bystanders<'_>>,
+) -> ReadRecords {
     let mut found = ReadRecords::default();
     while let Some(&first) = offsets.first().filter(|_| found.bytes <= bytes_max) {
         let is_dense = offsets.get(1).is_some_and(|next| next - first <= NEAR_OFFSETS);
         let read = partition.read_raw(first, if is_dense { READ_AHEAD_BYTES } else { 1 }).await;
         let result = match read {
             Ok(batches) if batches.is_empty() => Err(ErrorCode::OffsetNotAvailable),
-            Ok(batches) => collect(partition, &batches, &mut offsets, bytes_max, &mut found).await,
+            Ok(batches) => {
+                collect(partition, &batches, &mut offsets, bytes_max, bystanders, &mut found).await
+            }
             Err(code) => Err(code),
         };
         if let Err(code) = result {
@@ -102,6 +117,7 @@ async fn collect(
     batches: &[Batch],
     offsets: &mut &[i64],
     bytes_max: usize,
+    bystanders: Option<Bystanders<'_>>,
     found: &mut ReadRecords,
 ) -> Result<(), ErrorCode> {
     let mut budget = YieldBudget::every(RECORDS_PER_YIELD);
@@ -126,8 +142,16 @@ async fn collect(
                 if found.bytes > bytes_max {
                     return Ok(());
                 }
+            } else if let (Some(record), Some(visit)) = (&record, bystanders) {
+                visit(&batch.header, record);
             }
             budget.step().await;
+        }
+        if let Some(visit) = bystanders {
+            for record in records.flatten() {
+                visit(&batch.header, &record);
+                budget.step().await;
+            }
         }
     }
     Ok(())

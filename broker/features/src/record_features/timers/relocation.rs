@@ -130,7 +130,7 @@ impl Relocator<'_> {
         while !remaining.is_empty() {
             let permit = self.features.timers.delivery_permits.0.acquire(1).await;
             let offsets: Vec<i64> = remaining.iter().take(count).map(|offset| offset as i64).collect();
-            let read = timers.read_pending(&offsets, &mut count).await;
+            let read = timers.read_pending(&offsets, &mut count, None).await;
             if timers.partition.leadership() != leadership {
                 return Err(AppendError::NotLeader);
             }

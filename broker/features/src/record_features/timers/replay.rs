@@ -35,6 +35,8 @@ const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(300);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The longest sleep while timers are pending, which bounds their lateness if the clock is set forward.
 const SLEEP_MS_MAX: i64 = 1_000;
+/// The shortest time between two rounds of due timers. Timers that are closer together share a batch and a commit.
+const ROUND_MS_MIN: i64 = 10;
 /// The longest sleep while no timer is pending.
 const IDLE_SLEEP: Duration = Duration::from_secs(30);
 
@@ -57,6 +59,8 @@ struct Replay<'a> {
     memory: Charge,
     /// The log start offset that the state has been trimmed to.
     log_start: i64,
+    /// The time of the last round that has found due timers.
+    round_ms: i64,
     next_spill: Instant,
     bytes_since_snapshot: u64,
     snapshot_at: Instant,
@@ -100,6 +104,7 @@ impl ReplicaTimers {
                 .pool(Budget::Timers)
                 .empty_charge(&context.shard.memory_owner(self.partition.id)),
             log_start: 0,
+            round_ms: 0,
             next_spill: reactor::now(),
             bytes_since_snapshot: 0,
             snapshot_at: reactor::now(),
@@ -297,16 +302,20 @@ impl Replay<'_> {
             }
             is_pending && timer.due_ms < now_ms
         });
+        let is_same_round = (self.round_ms..self.round_ms + ROUND_MS_MIN).contains(&now_ms);
+        let round_ms = if is_same_round { self.round_ms } else { now_ms };
         let mut budget = YieldBudget::every(RECORDS_PER_YIELD);
         while let Some(timer) = self.index.peek() {
             let is_pending = state.borrow().is_pending(timer.offset);
-            if is_pending && (timer.due_ms >= now_ms || due.borrow().len() >= limits::DUE_TIMERS_MAX.count())
+            if is_pending
+                && (timer.due_ms >= round_ms || due.borrow().len() >= limits::DUE_TIMERS_MAX.count())
             {
                 break;
             }
             self.index.pop(&self.dir).await?;
             if is_pending && !state.borrow_mut().hold(timer) {
                 due.borrow_mut().push_back(timer);
+                self.round_ms = round_ms;
             }
             budget.step().await;
         }
@@ -321,7 +330,14 @@ impl Replay<'_> {
         let due = self.timers.due.borrow().len();
         // A full list makes room only when copies are replayed or its timers are postponed.
         let next = self.index.peek().filter(|_| due < limits::DUE_TIMERS_MAX.count());
-        match next.map(|timer| timer.due_ms.saturating_sub(now_ms()).saturating_add(1)) {
+        let round_at = |due_ms: i64| {
+            if due_ms < self.round_ms {
+                due_ms + 1
+            } else {
+                due_ms.saturating_add(1).max(self.round_ms + ROUND_MS_MIN)
+            }
+        };
+        match next.map(|timer| round_at(timer.due_ms).saturating_sub(now_ms())) {
             None if due == 0 => IDLE_SLEEP,
             left_ms => Duration::from_millis(left_ms.unwrap_or(SLEEP_MS_MAX).clamp(0, SLEEP_MS_MAX) as u64),
         }
