@@ -130,9 +130,12 @@ impl SessionCoordinator {
             self.changed.notify_all();
         }
         let _ = reactor::timeout(POLL_WAIT, self.wait_until(|state| state.has_notices(gateway))).await;
+        let was_congested = self.state.borrow().is_congested();
         let (position, notices) = self.state.borrow_mut().take_notices(gateway, position)?;
-        // The stream may no longer be congested.
-        self.changed.notify_all();
+        // Commands and the pager may wait for room in the stream. An ordinary delivery wakes no background task.
+        if was_congested || notices.is_empty() || self.state.borrow().needs_fetch() {
+            self.changed.notify_all();
+        }
         self.commit().await?;
         Some(Response::Notices { position, notices })
     }
