@@ -162,7 +162,7 @@ impl<'a> Search<'a> {
             .then_some("an explicit retention does not wait for queues")
     }
 
-    /// Only their coordinators know which topics share groups read.
+    /// The metadata has the topics of only some share groups.
     fn may_have_queues(&self, topic: &Topic) -> bool {
         self.before.has_topic(SHARE_TOPIC)
             || self.before.messaging().queues_of_topic(&topic.id).any(|queue| queue.kind != QueueType::Stream)
@@ -176,17 +176,11 @@ impl<'a> Search<'a> {
         let Some(after) = self.after() else { return };
         let old = before.group_overrides(group);
         let Some(cause) = of_group(old, after.group_overrides(group), self.config) else { return };
+        let mut topics = before.topics_of_group(group).iter().filter_map(|id| before.topic_by_id(&Uuid(*id)));
         // A group without settings is probably new. If it is not, most topics keep what it skips.
-        if old.is_none() {
-            self.work += (before.topic_count() / SCANNED_PER_WORK) as u64;
-            let mut consumed = before.topics().filter(|topic| topic.config.retention_consumed);
-            if !before.has_topic(SHARE_TOPIC)
-                || consumed.all(|topic| before.messaging().owner_of_topic(&topic.id).is_some())
-            {
-                return;
-            }
+        if old.is_some() || topics.any(|topic| topic.config.retention_consumed) {
+            self.add(Holder::Group(group), cause);
         }
-        self.add(Holder::Group(group), cause);
     }
 
     /// Returns `None` if the record names something that does not exist yet.
@@ -257,23 +251,17 @@ impl<'a> Search<'a> {
         let upstream = upstream_of(vhost, source);
         let delay_queues: Vec<_> =
             upstream.iter().filter_map(|name| vhost.exchanges.get(name)?.delay_queue.as_ref()).collect();
-        self.work += ((vhost.queues.size() + vhost.exchanges.size()) / SCANNED_PER_WORK) as u64;
-        let takes_route = |settings: &QueueSettings| {
-            let key = settings.dead_letter_routing_key.as_ref();
-            let is_upstream = settings.dead_letter_exchange.as_ref().is_some_and(|it| upstream.contains(it));
-            is_upstream
-                && !settings.dead_letters_at_least_once
-                && binding.zip(key).is_none_or(|(binding, key)| may_take(vhost, kind, binding, key))
-        };
-        let sources: Vec<_> = vhost.queues.values().filter(|queue| takes_route(&queue.settings)).collect();
-        let is_replaced = |binding: &Binding| {
-            vhost.bindings.with_source(source).any(|other| {
-                other.destination != binding.destination
-                    && (kind == ExchangeKind::Fanout
-                        || (other.routing_key == binding.routing_key && other.arguments == binding.arguments))
-            })
-        };
-        if (sources.is_empty() && delay_queues.is_empty()) || binding.is_some_and(is_replaced) {
+        let prefix = binding.map_or("", |binding| key_prefix(kind, &binding.routing_key));
+        let mut sources: Vec<_> =
+            upstream.iter().flat_map(|name| vhost.dead_letter_sources(name, prefix)).collect();
+        self.work += ((upstream.len() + sources.len()) / SCANNED_PER_WORK) as u64;
+        sources.retain(|queue| {
+            let key = queue.settings.dead_letter_routing_key.as_ref();
+            binding.zip(key).is_none_or(|(binding, key)| may_take(vhost, kind, binding, key))
+        });
+        if (sources.is_empty() && delay_queues.is_empty())
+            || binding.is_some_and(|it| is_replaced(vhost, kind, it))
+        {
             return;
         }
         for queue in sources {
@@ -282,9 +270,9 @@ impl<'a> Search<'a> {
         for queue in &delay_queues {
             self.add(Holder::Queue(queue), LOSES_DELAYED);
         }
-        for each in vhost.bindings.with_source(source).filter(|_| !delay_queues.is_empty()) {
+        let all = vhost.bindings.with_source(source).map(|each| &**each).take_while(|_| binding.is_none());
+        for each in all.chain(binding).take_while(|_| !delay_queues.is_empty()) {
             if let Destination::Queue(name) = &each.destination
-                && binding.is_none_or(|binding| binding == &**each)
                 && let Some(queue) = vhost.queues.get(name)
             {
                 self.add(Holder::Queue(queue), LOSES_DELAYED);
@@ -359,6 +347,33 @@ fn of_group(old: Option<&Overrides>, new: Option<&Overrides>, config: &BrokerCon
     })
 }
 
+/// Returns a prefix of every routing key that can take a binding with this key.
+fn key_prefix(kind: ExchangeKind, key: &str) -> &str {
+    match kind {
+        ExchangeKind::Direct => key,
+        ExchangeKind::Topic => key.split(['*', '#']).next().unwrap_or_default().trim_end_matches('.'),
+        _ => "",
+    }
+}
+
+/// Returns whether the same messages also take a binding to another destination.
+fn is_replaced(vhost: &Vhost, kind: ExchangeKind, binding: &Binding) -> bool {
+    let is_other = |destination: &Destination| {
+        *destination != binding.destination
+            && (kind == ExchangeKind::Fanout
+                || vhost.bindings.contains(&Binding { destination: destination.clone(), ..binding.clone() }))
+    };
+    if !matches!(kind, ExchangeKind::Direct | ExchangeKind::Topic) || binding.is_selective() {
+        return vhost.bindings.with_source(&binding.source).any(|other| is_other(&other.destination));
+    }
+    // A pattern matches its own text.
+    let mut is_found = false;
+    vhost.bindings.route(&binding.source, &binding.routing_key, &Properties::default(), &mut |destination| {
+        is_found = is_found || is_other(destination);
+    });
+    is_found
+}
+
 /// Returns whether a message with this routing key may take a binding of an exchange of this kind.
 fn may_take(vhost: &Vhost, kind: ExchangeKind, binding: &Binding, key: &Str) -> bool {
     match kind {
@@ -376,16 +391,10 @@ fn may_take(vhost: &Vhost, kind: ExchangeKind, binding: &Binding, key: &Str) -> 
 
 /// Returns an exchange and all exchanges that route messages to it, directly or indirectly.
 fn upstream_of(vhost: &Vhost, exchange: &Str) -> BTreeSet<Str> {
-    let mut by_alternate = BTreeMap::<&Str, Vec<Str>>::new();
-    for exchange in vhost.exchanges.values() {
-        if let Some(alternate) = &exchange.alternate {
-            by_alternate.entry(alternate).or_default().push(exchange.name.clone());
-        }
-    }
     let (mut found, mut pending) = (BTreeSet::new(), vec![exchange.clone()]);
     while let Some(name) = pending.pop() {
         if found.insert(name.clone()) {
-            pending.extend(by_alternate.get(&name).into_iter().flatten().cloned());
+            pending.extend(vhost.exchanges_with_alternate(&name));
             let bindings = vhost.bindings.with_destination(&Destination::Exchange(name));
             pending.extend(bindings.map(|binding| binding.source.clone()));
         }

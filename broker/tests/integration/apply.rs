@@ -3,8 +3,16 @@
 use std::fmt::Write as _;
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 
+use broker_config::ids::NodeId;
+use broker_config::{BrokerConfig, Settings};
+use broker_controller::message_loss::Search;
+use broker_metadata::image::{LocalContext, MetadataImage};
+use broker_metadata::records::Record;
+use broker_metadata::records::messaging::{BindingRecord, MessagingRecord, QueueRecord};
 use testkit::{Broker, Cli, Cluster, program};
+use wire::amqp::{Table, Value};
 
 const SHOP: &str = r#"
   - binding: {source: events, destination: mail, routing_key: "mail.*"}
@@ -138,6 +146,13 @@ fn invalid_file_changes_nothing_and_names_the_line() {
         ("user: {name: a, password: hunter2}", "env, file"),
         ("user: {name: a, password:hunter2}", "a colon and a space"),
         ("user: {name: a, password: {hunter2}}", "env, file"),
+        ("user: {name: a password:hunter2}", "run into the next field"),
+        ("user: {name: a password hunter2}", "run into the next field"),
+        ("user: {name: a, tags: [b password=hunter2], password: {env: HOME}}", "run into the next field"),
+        ("user: {name: 'a, password: hunter2'}", "check the commas and quotes"),
+        ("user: {name: a, password: with,hunter2}", "cannot have the field '...'"),
+        ("user: {name: a, password:hunter2, password:hunter2}", "given twice"),
+        ("grant: {user: a pasword:hunter2, kind: topic, name: a}", "run into the next field"),
         ("user: {name: a, password: {env: NOT_SET}}", "NOT_SET"),
         ("user: {name: a, password: {file: missing}}", "missing"),
         ("user: {name: a}", "needs a password"),
@@ -245,6 +260,47 @@ fn routes_and_filters_that_keep_messages_end_only_on_request() {
     }
     let queue = "\n  - queue: {name: a, arguments: {x-dead-letter-exchange: typo}}";
     expect(cli, queue, "", 0, "exchange 'typo' does not exist");
+}
+
+#[test]
+fn unbinding_examines_only_the_queues_whose_dead_letters_take_the_binding() {
+    let config = BrokerConfig::new(Settings::default()).unwrap();
+    let local = LocalContext { node: NodeId(1), settings: Arc::clone(&config.settings) };
+    let binding = |name: &str, key: String| BindingRecord {
+        vhost: "/".to_owned(),
+        source: "amq.topic".to_owned(),
+        destination: name.to_owned(),
+        is_to_queue: true,
+        routing_key: key,
+        arguments: Vec::new(),
+    };
+    let mut records: Vec<Record> = Vec::new();
+    for number in 0..200_u8 {
+        let (name, mut arguments) = (format!("q{number:03}"), Table::default());
+        arguments.set("x-dead-letter-exchange", Value::String("amq.topic".into()));
+        arguments.set("x-dead-letter-routing-key", Value::String(name.clone().into()));
+        let queue = QueueRecord {
+            id: [number + 1; 16],
+            vhost: "/".to_owned(),
+            name: name.clone(),
+            kind: "classic".to_owned(),
+            is_durable: true,
+            is_auto_delete: false,
+            arguments: arguments.to_bytes(),
+            topic: [1; 16],
+            owns_topic: false,
+        };
+        records.push(MessagingRecord::Queue(queue).into());
+        records.push(MessagingRecord::Binding(binding(&name, format!("{name}.#"))).into());
+    }
+    records.push(MessagingRecord::Binding(binding("q000", "q008.#".to_owned())).into());
+    let image = MetadataImage::empty(local).unwrap().apply(&records).unwrap().image;
+    for (name, expected) in [("q007", vec!["queue 'q007' in vhost '/'"]), ("q008", Vec::new())] {
+        let removal = [MessagingRecord::RemoveBinding(binding(name, format!("{name}.#"))).into()];
+        let search = Search::run(&image, &config, &removal, &|_| true);
+        assert_eq!(search.losses.iter().map(|loss| loss.holder.to_string()).collect::<Vec<_>>(), expected);
+        assert_eq!(search.work, 0);
+    }
 }
 
 #[test]

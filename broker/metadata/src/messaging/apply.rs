@@ -203,7 +203,7 @@ impl Definitions {
             arguments,
             delay_queue: delay_queue.clone(),
         };
-        vhost.exchanges.insert_mut(name, Arc::new(exchange));
+        vhost.set_exchange(&name, Some(exchange));
         if let Some(queue) = delay_queue {
             self.index_queue(queue);
         }
@@ -212,7 +212,7 @@ impl Definitions {
 
     fn remove_exchange(&mut self, vhost: &str, name: &str) -> Applied {
         let host = self.vhost_mut(vhost)?;
-        let exchange = take(&mut host.exchanges, name).ok_or_else(|| format!("unknown exchange {name}"))?;
+        let exchange = host.set_exchange(name, None).ok_or_else(|| format!("unknown exchange {name}"))?;
         let (bindings, destination) = (host.bindings.clone(), Destination::Exchange(exchange.name.clone()));
         let from_others = bindings.with_destination(&destination).filter(|binding| binding.source != name);
         for binding in bindings.with_source(name).chain(from_others) {
@@ -247,14 +247,14 @@ impl Definitions {
             settings: QueueSettings::of_valid(vhost, &name, kind, &arguments, !record.is_auto_delete),
             arguments,
         });
-        vhost.queues.insert_mut(name, Arc::clone(&queue));
+        vhost.set_queue(&name, Some(Arc::clone(&queue)));
         self.index_queue(queue);
         Ok(())
     }
 
     fn remove_queue(&mut self, vhost: &str, name: &str) -> Applied {
         let host = self.vhost_mut(vhost)?;
-        let queue = take(&mut host.queues, name).ok_or_else(|| format!("unknown queue {name}"))?;
+        let queue = host.set_queue(name, None).ok_or_else(|| format!("unknown queue {name}"))?;
         let (bindings, destination) = (host.bindings.clone(), Destination::Queue(queue.name.clone()));
         for binding in bindings.with_destination(&destination) {
             self.remove_binding(vhost, binding)?;
@@ -399,8 +399,7 @@ impl Vhost {
         for exchange in self.exchanges.clone().values().filter(|exchange| is_selected(&exchange.name)) {
             let alternate = self.alternate_exchange(&exchange.name, &exchange.arguments);
             if alternate != exchange.alternate {
-                let exchange = Exchange { alternate, ..exchange.as_ref().clone() };
-                self.exchanges.insert_mut(exchange.name.clone(), Arc::new(exchange));
+                self.set_exchange(&exchange.name, Some(Exchange { alternate, ..exchange.as_ref().clone() }));
             }
         }
         let may_change = |queue: &&Arc<QueueDefinition>| {
@@ -418,7 +417,7 @@ impl Vhost {
             );
             if settings != queue.settings {
                 let queue = Arc::new(QueueDefinition { settings, ..queue.as_ref().clone() });
-                self.queues.insert_mut(queue.name.clone(), Arc::clone(&queue));
+                self.set_queue(&queue.name, Some(Arc::clone(&queue)));
                 changed.push(queue);
             }
         }

@@ -212,6 +212,10 @@ pub struct Vhost {
     pub topic_permissions: RedBlackTreeMapSync<Str, Arc<TopicPermissions>>,
     /// The rules between MQTT and Kafka topics, by name.
     pub rules: RedBlackTreeMapSync<Str, Arc<Rule>>,
+    /// The dead-letter exchange, dead-letter routing key and name of each queue that drops unroutable dead letters.
+    dead_letter_routes: RedBlackTreeSetSync<(Str, Option<Str>, Str)>,
+    /// The alternate exchange and the name of each exchange that has one.
+    alternates: RedBlackTreeSetSync<(Str, Str)>,
     /// All settings of the namespace, including the attributes.
     pub(super) settings: Arc<Overrides>,
     /// The compiled pattern of each policy.
@@ -256,6 +260,8 @@ impl Vhost {
             permissions: RedBlackTreeMapSync::new_sync(),
             topic_permissions: RedBlackTreeMapSync::new_sync(),
             rules: RedBlackTreeMapSync::new_sync(),
+            dead_letter_routes: RedBlackTreeSetSync::new_sync(),
+            alternates: RedBlackTreeSetSync::new_sync(),
             settings: Arc::default(),
             policy_patterns: RedBlackTreeMapSync::new_sync(),
         }
@@ -314,6 +320,51 @@ impl Vhost {
         }
     }
 
+    /// Returns the queues that send dead letters to an exchange and drop the unroutable ones. Those with a dead-letter
+    /// routing key are included only if it starts with `prefix`.
+    pub fn dead_letter_sources(&self, exchange: &Str, prefix: &str) -> Vec<&QueueDefinition> {
+        let from = |key| self.dead_letter_routes.range((exchange.clone(), key, Str::default())..);
+        let keyless = from(None).take_while(|(to, key, _)| to == exchange && key.is_none());
+        let keyed = from(Some(Str::from(prefix))).take_while(|(to, key, _)| {
+            to == exchange && key.as_ref().is_some_and(|it| it.starts_with(prefix))
+        });
+        keyless.chain(keyed).filter_map(|(.., name)| self.queues.get(name)).map(|queue| &**queue).collect()
+    }
+
+    /// Returns the names of the exchanges that have this alternate exchange.
+    pub fn exchanges_with_alternate(&self, alternate: &Str) -> Vec<Str> {
+        let pairs = self.alternates.range((alternate.clone(), Str::default())..);
+        pairs.take_while(|(to, _)| to == alternate).map(|(_, name)| name.clone()).collect()
+    }
+
+    /// Adds, replaces or removes a stored queue, and returns the previous one.
+    pub(super) fn set_queue(
+        &mut self,
+        name: &str,
+        queue: Option<Arc<QueueDefinition>>,
+    ) -> Option<Arc<QueueDefinition>> {
+        let route = |queue: &QueueDefinition| {
+            let settings = &queue.settings;
+            let exchange =
+                settings.dead_letter_exchange.clone().filter(|_| !settings.dead_letters_at_least_once)?;
+            Some((exchange, settings.dead_letter_routing_key.clone(), queue.name.clone()))
+        };
+        set_indexed(
+            &mut self.queues,
+            &mut self.dead_letter_routes,
+            name,
+            queue.map(|it| (it.name.clone(), it)),
+            route,
+        )
+    }
+
+    /// Adds, replaces or removes an exchange, and returns the previous one.
+    pub(super) fn set_exchange(&mut self, name: &str, exchange: Option<Exchange>) -> Option<Arc<Exchange>> {
+        let pair = |exchange: &Exchange| Some((exchange.alternate.clone()?, exchange.name.clone()));
+        let entry = exchange.map(|it| (it.name.clone(), Arc::new(it)));
+        set_indexed(&mut self.exchanges, &mut self.alternates, name, entry, pair)
+    }
+
     /// Returns the bytes charged for the compiled patterns of all policies.
     pub(crate) fn policy_pattern_bytes(&self) -> u64 {
         self.policy_patterns.values().map(|pattern| pattern.compiled_bytes()).sum()
@@ -338,6 +389,29 @@ impl Vhost {
         let matching = all.filter(|(policy, pattern)| policy.applies_to(target) && pattern.matches(name));
         matching.map(|(policy, _)| policy).max_by_key(|&policy| policy.precedence())
     }
+}
+
+/// Replaces the entry `name` of a map, and its key in an index. Returns the previous value.
+fn set_indexed<T, K: Ord>(
+    map: &mut RedBlackTreeMapSync<Str, Arc<T>>,
+    index: &mut RedBlackTreeSetSync<K>,
+    name: &str,
+    entry: Option<(Str, Arc<T>)>,
+    key_of: fn(&T) -> Option<K>,
+) -> Option<Arc<T>> {
+    let before = map.get(name).cloned();
+    if let Some(key) = before.as_deref().and_then(key_of) {
+        index.remove_mut(&key);
+    }
+    if let Some((name, value)) = entry {
+        if let Some(key) = key_of(&value) {
+            index.insert_mut(key);
+        }
+        map.insert_mut(name, value);
+    } else {
+        map.remove_mut(name);
+    }
+    before
 }
 
 /// The changeable attributes of a virtual host.

@@ -74,9 +74,8 @@ pub fn run(args: &ApplyArgs) -> Result<(), CliError> {
             )));
         }
     }
-    for (key, definition) in &mut wanted {
-        file::hash_password(definition, current.get(key))?;
-    }
+    let users = wanted.iter_mut().filter(|(_, it)| it.kind() == "user");
+    file::hash_passwords(users.map(|(key, user)| (user, current.get(key))).collect())?;
     let differences = diff::compare(&wanted, &current, args.prune).map_err(|all| file::invalid(path, all))?;
     let steps = validate(connection, path, &differences)?;
     warn_of_unknown_users(&steps, wanted.values().chain(current.values()));
@@ -90,7 +89,8 @@ pub fn run(args: &ApplyArgs) -> Result<(), CliError> {
     let [created, changed, deleted] = [Action::Create, Action::Change, Action::Delete]
         .map(|action| steps.iter().filter(|(difference, _)| difference.action == action).count());
     let unchanged = wanted.len() - created - changed;
-    let others = current.keys().filter(|key| !wanted.contains_key(*key)).count() - deleted;
+    let missing = differences.iter().filter(|it| it.action == Action::Create).count();
+    let others = current.len() - (wanted.len() - missing) - deleted;
     let summary = json!({
         "applied": !args.diff && !is_refused, "created": created, "changed": changed, "deleted": deleted,
         "unchanged": unchanged, "not_in_file": others,

@@ -2,6 +2,8 @@
 //!
 //! A file has units, readable AMQP tables and defaults, and separates namespaces from plain virtual hosts.
 
+use std::fmt::Write as _;
+
 use base64::prelude::{BASE64_STANDARD as BASE64, Engine as _};
 use broker_client::units::{convert_setting, convert_unit, parse_rate};
 use broker_config::{group_config, topic_config};
@@ -44,7 +46,7 @@ const NAMESPACE_SECTIONS: [(&str, &str); 2] =
     [("quotas", "namespace.quota."), ("defaults", "namespace.default.")];
 
 /// Identifies a definition. Keys are ordered by dependency.
-pub(super) type Key = (usize, Vec<String>);
+pub(super) type Key = (usize, String);
 
 /// A definition as a broker has it, but with readable tables, and without the fields that its file leaves open.
 #[derive(Clone)]
@@ -96,8 +98,10 @@ impl Definition {
             "queue" | "policy" => it.convert_limits()?,
             _ => {}
         }
-        // This rejects the tables that cannot be encoded.
-        it.to_broker().map(|_| it)
+        for members in TABLES.iter().filter_map(|name| it.field(name).as_object()) {
+            amqp_json::from_json(members)?;
+        }
+        Ok(it)
     }
 
     pub(super) fn kind(&self) -> &'static str {
@@ -119,14 +123,13 @@ impl Definition {
     pub(super) fn key(&self) -> Key {
         // A DENY is created before the rights that it narrows, and deleted after them.
         let rank = if self.field("permission") == "Deny" { 0 } else { self.rank };
-        (rank, self.identity().iter().map(|name| self.field(name).to_string()).collect())
+        key(rank, &mut self.identity().iter().map(|name| self.field(name)))
     }
 
     /// Returns the keys of the definitions whose deletion would delete this one too.
     pub(super) fn dependencies(&self) -> Vec<Key> {
-        let key = |kind, values: &[&Value]| {
-            (rank_of(kind).unwrap_or_default(), values.iter().map(ToString::to_string).collect())
-        };
+        let key =
+            |kind, values: &[&Value]| key(rank_of(kind).unwrap_or_default(), &mut values.iter().copied());
         let vhost = self.field("vhost");
         let principal =
             self.text("principal").strip_prefix("User:").filter(|_| self.field("permission") == "Allow");
@@ -300,6 +303,16 @@ fn convert_settings(settings: Option<&mut Value>, find: FindSetting) {
 
 fn members_mut(object: Option<&mut Value>) -> impl Iterator<Item = (&String, &mut Value)> {
     object.and_then(Value::as_object_mut).into_iter().flatten()
+}
+
+/// Joins the values with a character that is below all those of JSON text, so that keys are ordered value by value.
+fn key(rank: usize, values: &mut dyn Iterator<Item = &Value>) -> Key {
+    let mut text = String::new();
+    for value in values {
+        // Writing to a `String` cannot fail.
+        let _ = writeln!(text, "{value}");
+    }
+    (rank, text)
 }
 
 fn rank_of(kind: &str) -> Option<usize> {

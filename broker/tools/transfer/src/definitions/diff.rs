@@ -33,15 +33,15 @@ pub(super) fn compare(
     current: &BTreeMap<Key, Definition>,
     prunes: bool,
 ) -> Result<Vec<Difference>, Vec<Problem>> {
-    let is_pruned = |key: &Key| prunes && current.contains_key(key) && !wanted.contains_key(key);
+    let pruned: BTreeMap<_, _> =
+        current.iter().filter(|(key, _)| prunes && !wanted.contains_key(*key)).collect();
     let (mut differences, mut problems) = (Vec::new(), Vec::new());
     for (key, definition) in wanted {
-        let pruned = prunes.then(|| definition.dependencies().into_iter().find(is_pruned)).flatten();
-        let outcome = match pruned {
-            Some(key) => Err(format!(
-                "it needs {}, which is not in the file and would be pruned",
-                current[&key].label()
-            )),
+        let needed = if pruned.is_empty() { Vec::new() } else { definition.dependencies() };
+        let outcome = match needed.iter().find_map(|key| pruned.get(key)) {
+            Some(needed) => {
+                Err(format!("it needs {}, which is not in the file and would be pruned", needed.label()))
+            }
             None => difference(definition, current.get(key)),
         };
         match outcome {
@@ -54,8 +54,10 @@ pub(super) fn compare(
             }
         }
     }
-    let deletions = current.iter().rev().filter(|(key, _)| is_pruned(key)).map(|(_, definition)| {
-        Difference { action: Action::Delete, definition: definition.clone(), fields: BTreeMap::new() }
+    let deletions = pruned.into_values().rev().map(|definition| Difference {
+        action: Action::Delete,
+        definition: definition.clone(),
+        fields: BTreeMap::new(),
     });
     differences.extend(deletions);
     if problems.is_empty() { Ok(differences) } else { Err(problems) }

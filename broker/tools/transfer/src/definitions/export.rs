@@ -37,11 +37,12 @@ pub fn export(path: Option<&Path>, has_secrets: bool) -> Result<(), CliError> {
 
 /// Creates the definitions of a file that the cluster lacks, in the file's order.
 pub fn import(path: &Path) -> Result<(), CliError> {
-    let mut definitions = Vec::new();
-    for mut definition in file::read(path)? {
-        file::hash_password(&mut definition, None)?;
-        definitions.push(definition.to_broker().map_err(CliError::Usage)?);
-    }
+    let mut definitions = file::read(path)?;
+    file::hash_passwords(
+        definitions.iter_mut().filter(|it| it.kind() == "user").map(|it| (it, None)).collect(),
+    )?;
+    let definitions = definitions.iter().map(|it| it.to_broker().map_err(CliError::Usage));
+    let definitions: Vec<_> = definitions.collect::<Result<_, _>>()?;
     let mut connection = Connection::open(client_settings::server())?;
     let mut total = Imported::default();
     // The first pass keeps a file with fields that this broker lacks from being imported in part.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::thread;
 
 use base64::prelude::{BASE64_STANDARD as BASE64, Engine as _};
 use broker_client::error::CliError;
@@ -78,8 +79,24 @@ pub(super) fn render(definitions: &[Definition], is_yaml: bool) -> String {
     format!("{FORMAT_KEY}: {FORMAT}\ndefinitions:{list}\n")
 }
 
+/// Replaces the passwords of users by hashes, on all cores. Each user comes with its current definition, if it has one.
+pub(super) fn hash_passwords(mut users: Vec<(&mut Definition, Option<&Definition>)>) -> Result<(), CliError> {
+    let per_thread = users.len().div_ceil(thread::available_parallelism().map_or(1, usize::from)).max(1);
+    thread::scope(|scope| {
+        let threads: Vec<_> = users
+            .chunks_mut(per_thread)
+            .map(|part| {
+                scope.spawn(move || part.iter_mut().try_for_each(|(user, old)| hash_password(user, *old)))
+            })
+            .collect();
+        threads
+            .into_iter()
+            .try_for_each(|it| it.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    })
+}
+
 /// Replaces the password of a user by hashes, unless the `current` user has that password. Brokers never see it.
-pub(super) fn hash_password(user: &mut Definition, current: Option<&Definition>) -> Result<(), CliError> {
+fn hash_password(user: &mut Definition, current: Option<&Definition>) -> Result<(), CliError> {
     let Some(Value::String(password)) = user.fields.remove("password") else { return Ok(()) };
     if current.is_some_and(|current| verifies(current.field("scram"), &password)) {
         return Ok(());

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 use serde_json::{Map, Value};
 
-use super::yaml::{Content, Node, Problem};
+use super::yaml::{self, Content, Node, Problem};
 
 /// The JSON Schema of a file of definitions.
 pub(super) const SCHEMA: &str = include_str!("schema.json");
@@ -81,11 +81,16 @@ fn convert_object(node: &Node, name: &str, schema: &Value) -> Result<Value, Prob
     let known = || schema["properties"].as_object().into_iter().flatten();
     let mut object = Map::new();
     for (key, member) in members {
-        // A typo such as `password:secret` or `password: {secret}` makes a value part of a key.
-        let shown =
-            key.split([':', '=', ' ', '\t']).next().filter(|_| name != "password").unwrap_or_default();
+        // In `password: {secret}`, the value is a key.
+        let shown = if name == "password" { "" } else { yaml::field_name(key) };
         let Some(field) = schema["properties"].get(key).or(others.is_object().then_some(others)) else {
-            let advice = match broker_config::nearest(key, known().map(|(key, _)| key.as_str())) {
+            let nearest = broker_config::nearest(shown, known().map(|(key, _)| key.as_str()));
+            // A word without a value may be a password, or the part of one that follows a comma.
+            let is_word = matches!(member.content, Content::Null)
+                && nearest.is_none()
+                && schema["properties"].get(shown).is_none();
+            let shown = if is_word { "" } else { shown };
+            let advice = match nearest.filter(|_| !shown.is_empty()) {
                 _ if !shown.is_empty() && shown != key => {
                     "a colon and a space must follow the name".to_owned()
                 }
@@ -97,6 +102,9 @@ fn convert_object(node: &Node, name: &str, schema: &Value) -> Result<Value, Prob
                 member.problem(format!("{name} cannot have the field '{shown:.100}{rest}'; {advice}"))
             );
         };
+        if key == "user" && matches!(member.content, Content::Map(_)) {
+            check_user(member)?;
+        }
         object
             .insert(key.clone(), convert(member, if shown.is_empty() { "the value" } else { shown }, field)?);
     }
@@ -112,6 +120,23 @@ fn convert_object(node: &Node, name: &str, schema: &Value) -> Result<Value, Prob
         object.extend(resolve(field).get("default").map(|default| (key.clone(), default.clone())));
     }
     Ok(object.into())
+}
+
+/// Rejects the values of a user that may have absorbed a password, because later errors repeat names.
+fn check_user(node: &Node) -> Result<(), Problem> {
+    match &node.content {
+        Content::Plain(text) if text.contains(char::is_whitespace) => {
+            Err(node.problem(yaml::MISSING_SEPARATOR))
+        }
+        Content::Plain(text) | Content::Quoted(text)
+            if text.contains("password:") || text.contains("password=") =>
+        {
+            Err(node.problem("a value has the field password in it; check the commas and quotes"))
+        }
+        Content::List(items) => items.iter().try_for_each(check_user),
+        Content::Map(members) => members.values().try_for_each(check_user),
+        _ => Ok(()),
+    }
 }
 
 fn field_names(schema: &Value) -> String {

@@ -10,6 +10,10 @@ use wire_text::Text;
 /// The deepest nesting that a file may have.
 const DEPTH_MAX: usize = 64;
 
+/// The error for a value that may have absorbed the next field. It must not repeat the value, which may have a secret.
+pub(super) const MISSING_SEPARATOR: &str =
+    "a value seems to run into the next field; check the commas, quotes and indentation, or quote the value";
+
 /// A mistake in a file.
 pub(super) struct Problem {
     pub(super) line: usize,
@@ -50,6 +54,19 @@ impl Node {
             Content::Map(members) => members.iter().map(|(key, it)| (key.as_str(), it.to_json())).collect(),
         }
     }
+}
+
+/// Returns the part of a key that an error may show. A typo such as `password:secret` makes a value part of a key.
+pub(super) fn field_name(key: &str) -> &str {
+    key.split([':', '=', ' ', '\t']).next().unwrap_or_default()
+}
+
+/// Returns whether a later word of a scalar looks like a field, as in `alice password:secret`.
+fn has_field(text: &str) -> bool {
+    text.split_ascii_whitespace()
+        .skip(1)
+        .filter_map(|word| word.split_once(':'))
+        .any(|(name, value)| name.starts_with(char::is_alphabetic) && !value.starts_with("//"))
 }
 
 /// Parses a text that has one document.
@@ -157,12 +174,17 @@ impl Reader<'_> {
                     self.problem("YAML's aliases and tags are not supported; quote a value with * or !")
                 );
             }
-            Event::Scalar(text, ..) if text.contains('\u{fffd}') && self.text.check(line, &text).is_err() => {
+            Event::Scalar(text, ..)
+                if !text.is_ascii() && text.contains('\u{fffd}') && self.text.check(line, &text).is_err() =>
+            {
                 return Err(self.problem("the text is not valid UTF-8 or UTF-16"));
             }
             Event::Scalar(text, ScalarStyle::Plain, ..) => match &*text {
                 "" | "~" | "null" | "Null" | "NULL" => Content::Null,
-                _ if text.contains(['\u{a0}', '\u{201c}', '\u{201d}', '\u{2018}', '\u{2019}']) => {
+                _ if has_field(&text) => return Err(self.problem(MISSING_SEPARATOR)),
+                _ if !text.is_ascii()
+                    && text.contains(['\u{a0}', '\u{201c}', '\u{201d}', '\u{2018}', '\u{2019}']) =>
+                {
                     return Err(
                         self.problem("replace the no-break spaces or curly quotes, or quote the value")
                     );
@@ -185,7 +207,7 @@ impl Reader<'_> {
                 return Err(Problem { line, reason: "expected the name of a field".to_owned() });
             };
             if members.contains_key(&key) {
-                return Err(Problem { line, reason: format!("'{key:.100}' is given twice") });
+                return Err(Problem { line, reason: format!("'{:.100}' is given twice", field_name(&key)) });
             }
             let content = self.node(depth)?.map_or(Content::Null, |value| value.content);
             members.insert(key, Node { line, content });
