@@ -89,13 +89,14 @@ pub const OLD_PASSWORDS: Gate = Gate {
     is_used_by: |record| matches!(record, Record::OldPassword(_)),
 };
 
-/// The setting `deletion.protection`, which an older node would not enforce.
+/// The setting `deletion.protection`, which an older node would not enforce, and the record of a group's topics.
 pub const PROTECTION: Gate = Gate {
     version: 28,
     feature: "Deletion protection",
     is_used_by: |record| {
         matches!(record, Record::TopicConfig { name, value: Some(_), .. } | Record::GroupConfig { name, value: Some(_), .. }
             if name == broker_config::topic_config::DELETION_PROTECTION)
+            || matches!(record, Record::GroupTopics { .. })
     },
 };
 
@@ -105,6 +106,10 @@ pub const RESTORED_READERS: Gate = Gate {
     feature: "Restoring queues and offsets, or under another name,",
     is_used_by: |_| false,
 };
+
+/// The commands that take a batch or a chosen message from an AMQP queue, and that revive one record of a share group.
+pub const SINGLE_REDRIVES: Gate =
+    Gate { version: 28, feature: "Reviving a single record", is_used_by: |_| false };
 
 /// The features that are newer than [`OLDEST`].
 const GATES: &[Gate] = &[
@@ -120,6 +125,7 @@ const GATES: &[Gate] = &[
     REJECTED_DELAYS,
     PROTECTION,
     RESTORED_READERS,
+    SINGLE_REDRIVES,
     #[cfg(any(test, feature = "test-support"))]
     Gate {
         version: NEXT,

@@ -53,6 +53,8 @@ pub enum QueueCommand {
     /// Delivers the records again that were given up without a dead-letter topic. The result describes the
     /// queue as it was before, so that [`QueueStats::revivable`] is their number.
     Revive,
+    /// Like `Revive`, for the record at this offset. It needs [`broker_metadata::version::SINGLE_REDRIVES`].
+    ReviveAt(i64),
 }
 
 /// The state of one queue.

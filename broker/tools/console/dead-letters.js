@@ -3,7 +3,7 @@
 
 import { action } from "./action.js";
 import { FILTER_FIELD, command, option } from "./call.js";
-import { OTHER_GROUPS_WARNING, UNDECIDED_WARNING, redriveRecord } from "./record-actions.js";
+import { OTHER_GROUPS_WARNING, UNDECIDED_WARNING, redriveRecord, reviveRecord } from "./record-actions.js";
 import { PREVIEW_BYTES_MAX, codeColumn, formatField, recordRoute, showRecord, time } from "./records.js";
 import { count, h, link, patch, route, sum, table } from "./view.js";
 
@@ -28,6 +28,10 @@ const REDRIVE_FIELDS = [
   { name: "rate", label: "Records per second", type: "number", min: 1, value: 100, placeholder: "unlimited" },
   { name: "skip", label: "Skip records that cannot be redriven", type: "checkbox" },
 ];
+const CONTENT_COLUMNS = [codeColumn("key", "null"), codeColumn("value", "tombstone")].map((column) => ({
+  ...column,
+  show: (row) => (row.letter.content === "missing" ? h("small", {}, "unavailable") : column.show(row)),
+}));
 const TOPIC_HINT = "The topic must exist and have errors.deadletterqueue.group.enable=true.";
 
 const records = (number) => `${count(number)} ${number === 1 ? "record" : "records"}`;
@@ -129,8 +133,15 @@ function revivablePanel(group) {
     report: ([{ revived }]) => [h("p", { class: "good" }, `Done. ${records(revived)} will be delivered again.`)],
   });
   const heading = h("div", { class: "bar" }, h("h2", {}, "Records that were given up"), revive);
+  const columns = [
+    { title: "Actions", show: ({ letter, ...preview }) => reviveRecord(group, letter.origin, preview) },
+    { key: "origin", show: (row) => h("a", { href: recordRoute(row.letter.origin) }, row.origin) },
+    ...CONTENT_COLUMNS,
+  ];
+  const list = table("Latest records that were given up", columns, { narrow: ["key", "value"] });
   const node = h("section", { hidden: true }, heading, text);
-  node.show = ({ queues, dead_letter_topic }) => {
+  list.hidden = true;
+  async function load(read, { queues, dead_letter_topic }) {
     const revivable = sum(queues, (row) => row.revivable);
     [node.hidden, revive.hidden] = [!revivable && !!dead_letter_topic, !revivable];
     const settings = h("a", { href: route("queues", group, "settings") }, "Set errors.deadletterqueue.topic.name");
@@ -146,8 +157,12 @@ function revivablePanel(group) {
           : [settings, " and errors.deadletterqueue.copy.record.enable to keep copies of them. ", TOPIC_HINT],
       ),
     ]);
-  };
-  return node;
+    list.hidden = !revivable || !!dead_letter_topic;
+    if (list.hidden) return;
+    const [page] = await read(command("queue dead-letters", [group], "--protocol", "kafka", "--count", PAGE_RECORDS));
+    list.show(page.dead_letters.map(toRow));
+  }
+  return { parts: [node, list], load };
 }
 
 function showDeadLetter(letter) {
@@ -174,17 +189,12 @@ function deadLetterTable(kind, tools) {
     ),
     letter.redriven ? h("span", { class: "good" }, "Redriven") : redriveRecord(letter, letter.origin?.topic, preview),
   ];
-  const content = (column) => ({
-    ...column,
-    show: (row) => (row.letter.content === "missing" ? h("small", {}, "unavailable") : column.show(row)),
-  });
   const columns = [
     { title: "Actions", show: actions },
     { key: "time", title: "Time (UTC)" },
     ...kind.columns,
     "origin",
-    content(codeColumn("key", "null")),
-    content(codeColumn("value", "tombstone")),
+    ...CONTENT_COLUMNS,
   ];
   return table(kind.title, columns, { empty: `No ${kind.title.toLowerCase()}.`, tools, narrow: ["reason", "key", "value"] });
 }
@@ -231,11 +241,11 @@ export function deadLetters(group, { isShareGroup = true } = {}) {
   const revivable = revivablePanel(group);
   async function refresh(read, description) {
     const topic = description.dead_letter_topic;
-    if (isShareGroup) revivable.show(description);
     list.hidden = !topic;
+    if (isShareGroup) await revivable.load(read, description);
     if (topic) await load(read, option("--topic", topic));
   }
-  return { parts: isShareGroup ? [revivable, list] : [list], refresh, isPaused };
+  return { parts: isShareGroup ? [...revivable.parts, list] : [list], refresh, isPaused };
 }
 
 /** Returns the list of a topic's parked half messages, which is hidden until there are any. */

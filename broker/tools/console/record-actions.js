@@ -91,6 +91,22 @@ export function redriveRecord({ topic, partition, offset, headers }, origin, pre
 }
 
 /**
+ * Returns the action that delivers one record again which a share group gave up without a dead-letter topic.
+ * @param {string} group
+ * @param {{ topic: string, partition: number, offset: number }} record
+ * @param {Preview} preview
+ * @returns {HTMLElement}
+ */
+export function reviveRecord(group, { topic, partition, offset }, preview) {
+  const source = [...option("--queue", group), "--protocol", "kafka", ...option("--record", `${topic}/${partition}/${offset}`)];
+  return recordAction("Revive", `Revive ${topic}-${partition}-${offset} in ${group}`, preview, {
+    warning: "Only this group receives the record again, with its delivery count reset.",
+    args: () => command("redrive", [], source),
+    report: () => [h("p", { class: "good" }, "Done. 1 record will be delivered again.")],
+  });
+}
+
+/**
  * Returns the actions that the state of a record allows.
  * @param {{ id: string, record: FoundRecord } & Preview} row
  * @param {Queue[]} queues The AMQP queues that may hold the record.

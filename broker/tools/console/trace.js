@@ -2,10 +2,10 @@
 // `corelane search --trace`.
 
 import { command, commandLine, option, runCommand } from "./call.js";
-import { recordActions } from "./record-actions.js";
+import { recordActions, reviveRecord } from "./record-actions.js";
 import { CONTENT_COLUMNS, ID_COLUMN, STATE_COLUMN, TIME_COLUMN, openButton, searchRoute, toRow } from "./records.js";
 import { RECORD_ID, labeledLink } from "./resources.js";
-import { field, formValues, h, link, patch, route, table } from "./view.js";
+import { field, formValues, h, link, optionalColumn, patch, route, table } from "./view.js";
 
 /** The kind of resource for each `type` in a trace, other than consumer groups. */
 const READER_KINDS = { share: "share-group", amqp: "queue", rule: "rule" };
@@ -62,6 +62,7 @@ export function where(id) {
     STATE_COLUMN,
     "deliveries",
     { key: "detail", show: (row) => (row.dead_letter ? ["as ", link("where", row.dead_letter)] : row.detail) },
+    optionalColumn("revive", { title: "Actions", show: (row) => row.revive?.() }),
   ]);
   records.hidden = groups.hidden = true;
   async function refresh(read) {
@@ -76,7 +77,9 @@ export function where(id) {
     const holders = report.groups.filter(({ type, state }) => type === "amqp" && state === "ready");
     const queues = holders.map(({ vhost, group: name }) => ({ vhost, name }));
     records.show(report.records.map((record) => ({ ...toRow(record), queues })));
-    groups.show(report.groups);
+    const last = report.records.at(-1);
+    const revive = ({ type, state, group }) => (type === "share" && state === "dead" ? () => reviveRecord(group, last, toRow(last)) : null);
+    groups.show(report.groups.map((row) => ({ ...row, revive: revive(row) })));
   }
   const trace = h("section", {}, h("h2", {}, "See what became of a record"), form, story);
   return { title: "Find a message", parts: id ? [trace, records, groups] : [lookUpSection(), trace], refresh };

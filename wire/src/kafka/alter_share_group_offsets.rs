@@ -13,6 +13,9 @@ messages! {
         /// Corelane extension: instead of a reset, delivers the records again that were given up without a
         /// dead-letter topic. The start offsets are ignored, and the group may have members.
         revive_dead: bool [0+ tag 10000],
+        /// Corelane extension: like `revive_dead`, for the record at this offset in each partition, unless it is -1.
+        /// The start offsets should be -1, so that a broker which ignores this field resets nothing.
+        revive_offset: i64 [0+ tag 10001] = -1,
     }
 
     /// The partitions to reset in one topic.

@@ -133,6 +133,10 @@ async fn apply(features: &Rc<Features>, owner: &Owner, group: &Str, command: Que
             return describe(owner, group).await;
         }
         QueueCommand::Initialize(stamp, start) => {
+            // A first queue that started later would trim the topic.
+            let keeps_all = features.context.shard.image().protects_backlogs(&partition.id.topic)
+                && owner.queues().is_empty();
+            let start = if keeps_all { QueueStart::Earliest } else { start };
             let offset = start_offset(&features.context, partition, group, start).await?;
             let stamp = check_stamp(owner, group, stamp)?;
             match owner.queue(group) {
@@ -163,12 +167,16 @@ async fn apply(features: &Rc<Features>, owner: &Owner, group: &Str, command: Que
             owner.queue(group).inspect(|queue| count_skipped(queue, Reason::Deleted, i64::MAX));
             owner.remove(group, Tombstone { stamp, deleted_at_ms: reactor::wall_clock_ms() });
         }
-        QueueCommand::Revive => {
+        QueueCommand::Revive | QueueCommand::ReviveAt(_) => {
+            let bounds = match command {
+                QueueCommand::ReviveAt(offset) => offset..offset.saturating_add(1),
+                _ => 0..i64::MAX,
+            };
             before = describe(owner, group).await?;
             if let Some((stats, queue)) = before.as_mut().zip(owner.queue(group)) {
                 queue.check_open()?;
                 queue.follow_log_start();
-                stats.revivable = queue.update(broker_queue::Queue::revive);
+                stats.revivable = queue.update(|machine| machine.revive(bounds));
             }
         }
     }

@@ -35,6 +35,7 @@ use wire::kafka::Str;
 
 use self::attachment::Attachment;
 use self::channel::Channel;
+pub use self::protocol::Wanted;
 use self::protocol::{Batch, Command, Event, ProcessId, SubscriptionId};
 use self::session::Session;
 use crate::auth::Client;
@@ -171,8 +172,15 @@ impl Inbox {
     /// Authorizes the client and takes one message, if there is one. Also returns the number of ready messages.
     pub async fn get(&self, queue: &str, no_ack: bool) -> Result<Option<(Delivery, u32)>, Exception> {
         let queue = self.readable_queue(queue)?;
-        arguments::check_get(&queue)?;
-        self.channel.get(&queue, no_ack).await
+        let (mut deliveries, ready) = self.channel.take(&queue, Wanted::Next(1), no_ack).await?;
+        Ok(deliveries.pop().map(|delivery| (delivery, ready)))
+    }
+
+    /// Like [`Self::get`], for messages of one part of the queue, which must be settled. Below the cluster version of
+    /// [`broker_metadata::version::SINGLE_REDRIVES`], this takes the next message, whatever is wanted.
+    pub async fn take(&self, queue: &str, wanted: Wanted) -> Result<(Vec<Delivery>, u32), Exception> {
+        let queue = self.readable_queue(queue)?;
+        self.channel.take(&queue, wanted, false).await
     }
 
     /// Settles a delivery. Settlements are sent in batches. They are ignored if the subscription was lost.

@@ -92,6 +92,17 @@ pub(crate) enum Command {
     Annotate(SubscriptionId, Box<Annotated>),
     /// Reports that the consumer has finished a message in some part of its queue, and so is not stuck.
     Progress(SubscriptionId),
+    /// Takes messages without credit. It needs [`broker_metadata::version::SINGLE_REDRIVES`].
+    Take(RequestId, SubscriptionId, Wanted),
+}
+
+/// The ready messages that a client takes without being a consumer.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Wanted {
+    /// The next ones, up to this number. There can be fewer although more are ready.
+    Next(u32),
+    /// The one at this offset. All others keep their place.
+    At(i64),
 }
 
 /// The state of a gateway for one part, as it passes it to a new host.
@@ -220,6 +231,8 @@ pub(crate) enum Reply {
         is_accepted: bool,
         instance: u64,
     },
+    /// The result of a [`Command::Take`], with the number of ready messages that remain.
+    Taken(Vec<StoredMessage>, u64),
 }
 
 /// Returns the bytes that a message counts for in credit and in the window of a session.

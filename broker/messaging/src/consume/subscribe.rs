@@ -9,6 +9,7 @@ use std::sync::Arc;
 use broker_ledger::{Budget, Charge};
 use broker_metadata::messaging::arguments::SINGLE_ACTIVE;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
+use broker_metadata::version::SINGLE_REDRIVES;
 use broker_queue::RangeSet;
 use broker_server::join::join_all;
 use futures_util::future::select;
@@ -18,7 +19,7 @@ use wire::kafka::Uuid;
 
 use super::attachment::Attachment;
 use super::channel::{Channel, Consumer, Subscription, ranges};
-use super::protocol::{Command, Reply, Subscribe, SubscriptionId};
+use super::protocol::{Command, Reply, Subscribe, SubscriptionId, Wanted};
 use super::retry::{self, Backoff};
 use super::session::{PendingReply, Route};
 use super::{ConsumeOptions, ConsumerId, Delivery, Receipt, arguments, endpoint};
@@ -126,11 +127,13 @@ impl Channel {
         join_all(replies).await;
     }
 
-    pub(super) async fn get(
+    pub(super) async fn take(
         self: &Rc<Self>,
         queue: &QueueDefinition,
+        wanted: Wanted,
         no_ack: bool,
-    ) -> Result<Option<(Delivery, u32)>, Exception> {
+    ) -> Result<(Vec<Delivery>, u32), Exception> {
+        arguments::check_get(queue)?;
         self.flush();
         if !no_ack && !self.state.borrow().prefetch.may_get() {
             let reason = format!(
@@ -139,27 +142,24 @@ impl Channel {
             return Err(ReplyCode::PreconditionFailed.because(reason));
         }
         let mut parts = self.parts_of(queue)?;
-        let mut total_ready = None;
+        let mut total_ready: Option<u64> = None;
         if parts.len() > 1 {
             // This also counts as a use of the parts that are not asked for a message.
-            total_ready =
-                Some(host::status(&self.messaging, queue, true).await?.depth.ready.saturating_sub(1));
+            total_ready = Some(host::status(&self.messaging, queue, true).await?.depth.ready);
             let first = reactor::random_u64() as usize % parts.len();
             parts.rotate_left(first);
         }
         let found = async {
             for part in parts {
-                let attempt = async || self.get_from(part, no_ack).await;
-                if let (Some(delivery), ready) =
-                    retry::until_available(&self.messaging, queue, attempt).await?
-                {
-                    return Ok(Some((
-                        delivery,
-                        u32::try_from(total_ready.unwrap_or(ready)).unwrap_or(u32::MAX),
-                    )));
+                let attempt = async || self.take_from(part, wanted, no_ack).await;
+                let (deliveries, ready) = retry::until_available(&self.messaging, queue, attempt).await?;
+                if !deliveries.is_empty() {
+                    let ready =
+                        total_ready.map_or(ready, |total| total.saturating_sub(deliveries.len() as u64));
+                    return Ok((deliveries, u32::try_from(ready).unwrap_or(u32::MAX)));
                 }
             }
-            Ok(None)
+            Ok((Vec::new(), 0))
         };
         reactor::timeout(HOST_WAIT_MAX, found).await.unwrap_or_else(|_| Err(retry::timed_out(queue)))
     }
@@ -498,12 +498,13 @@ impl Channel {
         (pins, replies)
     }
 
-    /// Makes one attempt to get a message from a part. Returns `Ok(None)` if the host is unavailable.
-    async fn get_from(
+    /// Makes one attempt to take messages from a part. Returns `Ok(None)` if the host is unavailable.
+    async fn take_from(
         self: &Rc<Self>,
         part: QueuePart,
+        wanted: Wanted,
         no_ack: bool,
-    ) -> Result<Option<(Option<Delivery>, u64)>, Exception> {
+    ) -> Result<Option<(Vec<Delivery>, u64)>, Exception> {
         let pin = if let Some(pin) = self.pin_getter(part) {
             pin
         } else {
@@ -511,24 +512,39 @@ impl Channel {
             self.state.borrow_mut().getters.insert(part, pin.id);
             pin
         };
-        let reply = check(pin.route.request(|request| Command::Get(request, pin.id)).await)?;
-        let Reply::Got(message, ready) = reply else { return Ok(None) };
-        let Some(message) = message else { return Ok(Some((None, ready))) };
-        let StoredMessage { offset, is_redelivered, message } = *message;
+        let is_get = wanted == Wanted::Next(1)
+            || !self.messaging.context.shard.with_image(|image| SINGLE_REDRIVES.is_open(image));
+        let command = |request| {
+            if is_get { Command::Get(request, pin.id) } else { Command::Take(request, pin.id, wanted) }
+        };
+        let (messages, ready) = match check(pin.route.request(command).await)? {
+            Reply::Got(message, ready) => (message.into_iter().map(|it| *it).collect(), ready),
+            Reply::Taken(messages, ready) => (messages, ready),
+            _ => return Ok(None),
+        };
+        if messages.is_empty() {
+            return Ok(Some((Vec::new(), ready)));
+        }
         let state = &mut *self.state.borrow_mut();
-        // The next host may already have been told that the subscription does not hold this message.
+        // The next host may already have been told that the subscription does not hold these messages.
         let subscription = state.subscriptions.get_mut(&pin.id).filter(|_| !pin.route.is_abandoned());
         let Some(subscription) = subscription else { return Ok(None) };
         subscription.attachment.delivery_epoch.set(pin.route.epoch());
+        let offsets = messages.iter().map(|stored| stored.offset..stored.offset + 1);
         if no_ack {
-            self.send_settlement(state, pin.id, offset..offset + 1, Settlement::Acknowledge);
+            offsets.for_each(|offsets| self.send_settlement(state, pin.id, offsets, Settlement::Acknowledge));
         } else {
-            subscription.unsettled += 1;
-            subscription.held.insert(offset..offset + 1, ());
-            state.prefetch.got();
+            for offsets in offsets {
+                subscription.unsettled += 1;
+                subscription.held.insert(offsets, ());
+                state.prefetch.got();
+            }
         }
-        let receipt = (!no_ack).then_some(Receipt { subscription: pin.id, offset });
-        Ok(Some((Some(Delivery { message, is_redelivered, receipt }), ready)))
+        let deliveries = messages.into_iter().map(|StoredMessage { offset, is_redelivered, message }| {
+            let receipt = (!no_ack).then_some(Receipt { subscription: pin.id, offset });
+            Delivery { message, is_redelivered, receipt }
+        });
+        Ok(Some((deliveries.collect(), ready)))
     }
 
     fn pin_getter(&self, part: QueuePart) -> Option<Pin<'_>> {

@@ -23,6 +23,8 @@ use crate::topology::QueuePart;
 pub struct Browser {
     queue: Arc<QueueDefinition>,
     selector: Option<String>,
+    /// The cursor with which each part starts.
+    start: Cursor,
     /// The cursor of each part.
     cursors: Vec<Cursor>,
     /// The index of the part that is being read.
@@ -40,7 +42,12 @@ pub(crate) struct PageRequest {
 impl Browser {
     /// Starts at the first message. `selector` is a valid JMS selector.
     pub fn new(queue: Arc<QueueDefinition>, selector: Option<String>) -> Self {
-        Self { queue, selector, cursors: Vec::new(), part: 0 }
+        Self { queue, selector, start: Cursor::default(), cursors: Vec::new(), part: 0 }
+    }
+
+    /// Starts at an offset in each part.
+    pub fn starting_at(queue: Arc<QueueDefinition>, offset: i64) -> Self {
+        Self { start: Cursor::at(offset), ..Self::new(queue, None) }
     }
 
     /// Authorizes the client, and returns up to `messages_max` further messages, and whether they are the last. A page
@@ -57,7 +64,7 @@ impl Browser {
     ) -> Result<(Vec<StoredMessage>, bool), Exception> {
         client.authorize_reading(messaging, &self.queue.name)?;
         let mut parts = messaging.topology().parts_of(&self.queue);
-        self.cursors.resize_with(parts.len(), Cursor::default);
+        self.cursors.resize_with(parts.len(), || self.start.clone());
         let part = parts.nth(self.part).ok_or_else(|| not_found(&self.queue))?;
         let request = || {
             let (selector, cursor) = (self.selector.clone(), self.cursors[self.part].clone());

@@ -17,7 +17,7 @@ use super::queue::{Host, Job, Subscriber, holder_arguments};
 use super::session::Responder;
 use super::store_failure;
 use crate::consume::endpoint;
-use crate::consume::protocol::{Event, Reply, Subscribe, weight};
+use crate::consume::protocol::{Event, Reply, Subscribe, Wanted, weight};
 use crate::consume::retry::describe;
 use crate::limits::{HOST_RETRY_PAUSE_MAX, TAKE_BYTES_MAX};
 use crate::store::append::wait_confirmed_visible;
@@ -98,7 +98,7 @@ impl Dispatcher<'_> {
                 Job::Subscribe(subscribe, responder) => {
                     Box::pin(self.subscribe(holder, *subscribe, responder)).await;
                 }
-                Job::Get(responder) => self.get(holder, responder).await,
+                Job::Take(wanted, responder) => self.get(holder, wanted, responder).await,
                 Job::Pause => {
                     let mut state = self.host.state.borrow_mut();
                     state.schedule.pause(holder);
@@ -205,24 +205,31 @@ impl Dispatcher<'_> {
         }
     }
 
-    async fn get(&self, holder: HolderId, responder: Responder) {
+    async fn get(&self, holder: HolderId, wanted: Option<Wanted>, responder: Responder) {
         self.host.state.borrow_mut().lifetime.used(reactor::now());
         if wait_confirmed_visible(self.store).await.is_err() {
             return;
         }
-        let mut message = None;
+        let mut messages = Vec::new();
         for _ in 0..EMPTY_READS_MAX {
-            match self.take(holder, 1, TAKE_BYTES_MAX).await {
-                Ok(mut messages) => message = messages.pop().map(Box::new),
+            match self.take(holder, wanted.unwrap_or(Wanted::Next(1)), TAKE_BYTES_MAX).await {
+                Ok(taken) => messages = taken,
                 Err(StoreError::Unavailable | StoreError::Deleted) => return,
                 Err(error) => return responder.reject(store_failure(&self.host.queue(), error)),
             }
-            if message.is_some() || !self.store.has_messages(holder) {
+            if !messages.is_empty()
+                || matches!(wanted, Some(Wanted::At(_)))
+                || !self.store.has_messages(holder)
+            {
                 break;
             }
             reactor::yield_if_needed().await;
         }
-        responder.respond(Reply::Got(message, self.store.depth().ready));
+        let ready = self.store.depth().ready;
+        responder.respond(match wanted {
+            Some(_) => Reply::Taken(messages, ready),
+            None => Reply::Got(messages.pop().map(Box::new), ready),
+        });
     }
 
     /// Ends a subscription, and requeues its messages.
@@ -330,7 +337,7 @@ impl Dispatcher<'_> {
         messages_max: u32,
         bytes_max: usize,
     ) -> Result<Vec<StoredMessage>, StoreError> {
-        let mut messages = self.take(holder, messages_max, bytes_max).await?;
+        let mut messages = self.take(holder, Wanted::Next(messages_max), bytes_max).await?;
         let is_first_turn = !messages.is_empty()
             && (self.host.state.borrow_mut().subscribers.get_mut(&holder))
                 .is_some_and(|subscriber| std::mem::take(&mut subscriber.is_new));
@@ -343,7 +350,7 @@ impl Dispatcher<'_> {
             if room == 0 || bytes >= bytes_max || !self.store.has_messages(holder) {
                 break;
             }
-            let Ok(more) = self.take(holder, room, bytes_max - bytes).await else { break };
+            let Ok(more) = self.take(holder, Wanted::Next(room), bytes_max - bytes).await else { break };
             messages.extend(more);
         }
         Ok(messages)
@@ -353,11 +360,17 @@ impl Dispatcher<'_> {
     async fn take(
         &self,
         holder: HolderId,
-        messages_max: u32,
+        wanted: Wanted,
         bytes_max: usize,
     ) -> Result<Vec<StoredMessage>, StoreError> {
         let client = self.host.state.borrow().subscribers.get(&holder).ok_or(StoreError::Unavailable)?.client;
-        let mut messages = self.store.take(holder, TakeLimits { messages_max, bytes_max, client }).await?;
+        let taking = match wanted {
+            Wanted::Next(messages_max) => {
+                self.store.take(holder, TakeLimits { messages_max, bytes_max, client })
+            }
+            Wanted::At(offset) => self.store.take_at(holder, offset, client),
+        };
+        let mut messages = taking.await?;
         let mut state = self.host.state.borrow_mut();
         if !state.subscribers.contains_key(&holder) {
             return Err(StoreError::Unavailable);

@@ -28,7 +28,9 @@ use super::session::{Responder, Session};
 use super::suspension::{PauseRequest, SuspendedHost};
 use super::{ConsumerStatus, QueueStatus};
 use crate::Messaging;
-use crate::consume::protocol::{Annotated, Credit, Event, Identity, Settled, Subscribe, SubscriptionId};
+use crate::consume::protocol::{
+    Annotated, Credit, Event, Identity, Settled, Subscribe, SubscriptionId, Wanted,
+};
 use crate::limits::{ORPHAN_CHECK_INTERVAL_MS, SOLE_CONSUMER_LEASE};
 use crate::store::{HolderId, Settlement, Store, StoreCounters, StoreError, StoredMessage};
 use crate::topology::{HostTerm, QueuePart};
@@ -156,7 +158,8 @@ pub(super) fn holder_arguments(consumer: Option<&ConsumerStatus>) -> Table {
 pub(super) enum Job {
     Subscribe(Box<Subscribe>, Responder),
     Pause,
-    Get(Responder),
+    /// Without a choice of messages, this is a `basic.get`.
+    Take(Option<Wanted>, Responder),
     Cancel(Responder),
     Close(Option<Responder>),
     /// The session has ended, or the gateway is shutting down.

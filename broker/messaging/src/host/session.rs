@@ -136,7 +136,8 @@ impl Session {
                 let responder = responder(request);
                 self.with_host(id, |host, holder| host.request_drain(holder, responder));
             }
-            Command::Get(request, id) => self.push(id, Job::Get(responder(request))),
+            Command::Get(request, id) => self.push(id, Job::Take(None, responder(request))),
+            Command::Take(request, id, wanted) => self.push(id, Job::Take(Some(wanted), responder(request))),
             Command::Cancel(request, id) => self.push(id, Job::Cancel(responder(request))),
             Command::Close(request, id) => {
                 self.push(id, Job::Close(request.map(responder)));

@@ -7,7 +7,7 @@ use golden::assert_variants;
 use super::{Request, Response};
 use crate::consume::protocol::{
     Annotated, Batch, Command, Credit, Event, Identity, ProcessId, Recall, Recalled, Reply, RequestId,
-    Resume, Settled, Subscribe, SubscriptionId,
+    Resume, Settled, Subscribe, SubscriptionId, Wanted,
 };
 use crate::host::browse::PageRequest;
 use crate::host::{ConsumerStatus, Query, QueueStatus};
@@ -181,8 +181,10 @@ fn session_commands_keep_their_format() {
         Command::Drain(REQUEST, SUBSCRIPTION),
         Command::Annotate(SUBSCRIPTION, Box::new(annotated)),
         Command::Progress(SUBSCRIPTION),
+        Command::Take(REQUEST, SUBSCRIPTION, Wanted::At(2)),
     ];
     assert_variants!("command", commands);
+    assert_variants!("wanted", [Wanted::Next(1), Wanted::At(2)]);
     let settlements = [
         Settlement::Acknowledge,
         Settlement::Requeue,
@@ -216,6 +218,7 @@ fn session_events_keep_their_format() {
         Reply::Unavailable,
         Reply::Rejected(1, "reason".to_owned()),
         Reply::Resumed { is_accepted: true, instance: 2 },
+        Reply::Taken(vec![stored_message()], 2),
     ];
     assert_variants!("reply", replies);
     assert_variants!("consume_response", [consume::Response::Accepted, consume::Response::UnknownSession]);

@@ -389,6 +389,15 @@ impl Store for MemoryStore {
         })
     }
 
+    fn take_at(
+        &self,
+        holder: HolderId,
+        offset: i64,
+        client: ClientKey,
+    ) -> StoreFuture<'_, Vec<StoredMessage>> {
+        Box::pin(selection::take_at(self, holder, offset, client))
+    }
+
     fn settle(&self, holder: HolderId, offsets: Range<i64>, settlement: Settlement) {
         if !settlement.is_final() && self.selections.has_searches() {
             for (range, priority) in self.list.borrow().held_ranges(holder, offsets.clone()) {

@@ -84,6 +84,13 @@ pub struct StoredMessage {
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Default, PartialEq, Eq)]
 pub struct Cursor(Vec<i64>);
 
+impl Cursor {
+    /// Returns the position before an offset, in every priority level.
+    pub(crate) fn at(offset: i64) -> Self {
+        Self(vec![offset; usize::from(u8::MAX) + 1])
+    }
+}
+
 /// A request for copies of the ready messages after a cursor.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub struct Browse {
@@ -267,6 +274,19 @@ pub(crate) trait Store {
 
     /// Hands the next ready messages to a holder, in delivery order. There may be none. Calls must not overlap.
     fn take(&self, holder: HolderId, limits: TakeLimits) -> StoreFuture<'_, Vec<StoredMessage>>;
+
+    /// Like [`Self::take`], for the message at an offset, if it is ready and does not wait for its group.
+    ///
+    /// # Errors
+    /// Fails like [`Self::browse`], and with [`StoreError::Unavailable`] if another call must continue the search.
+    fn take_at(
+        &self,
+        _holder: HolderId,
+        _offset: i64,
+        _client: ClientKey,
+    ) -> StoreFuture<'_, Vec<StoredMessage>> {
+        Box::pin(std::future::ready(Err(ErrorCode::InvalidRequest.into())))
+    }
 
     /// Settles messages. Offsets that the holder does not hold are ignored. Only a JMS queue is passed
     /// [`Settlement::Interrupt`].

@@ -109,6 +109,8 @@ pub(super) struct Candidate {
 pub(super) struct Search {
     selector: Option<JmsSelector>,
     levels: Vec<Position>,
+    /// The highest offset to examine, if there is a limit.
+    last: Option<i64>,
     examined: u64,
     /// The message that the last step could not get past.
     pub(super) stalled_at: Option<i64>,
@@ -179,15 +181,37 @@ pub(super) async fn browse(
     client: ClientKey,
 ) -> Result<Page, StoreError> {
     let selector = browse.selector.as_deref().map(JmsSelector::parse_sql).transpose();
-    let search = RefCell::new(Search {
-        levels: browse.cursor.0.iter().map(|next| Position { next: *next, ..Position::default() }).collect(),
-        ..Search::new(selector.map_err(|_| ErrorCode::InvalidRequest)?)
-    });
+    let search = Search::new(selector.map_err(|_| ErrorCode::InvalidRequest)?);
     let limits = TakeLimits { messages_max: browse.messages_max, bytes_max: TAKE_BYTES_MAX, client };
+    next_page(store, search, browse.cursor, Request { holder: None, limits, has_counts: true }).await
+}
+
+/// Implements [`Store::take_at`](super::Store::take_at).
+pub(super) async fn take_at(
+    store: &dyn Searchable,
+    holder: HolderId,
+    offset: i64,
+    client: ClientKey,
+) -> Result<Vec<StoredMessage>, StoreError> {
+    let search = Search { last: Some(offset), ..Search::default() };
+    let limits = TakeLimits { messages_max: 1, bytes_max: TAKE_BYTES_MAX, client };
+    let request = Request { holder: Some(holder), limits, has_counts: false };
+    let page = next_page(store, search, Cursor::at(offset), request).await?;
+    if page.is_end || !page.messages.is_empty() { Ok(page.messages) } else { Err(StoreError::Unavailable) }
+}
+
+/// Searches from a cursor until there are matches, for at most [`BROWSE_STEPS_MAX`] steps.
+async fn next_page(
+    store: &dyn Searchable,
+    search: Search,
+    cursor: Cursor,
+    request: Request,
+) -> Result<Page, StoreError> {
+    let levels = cursor.0.into_iter().map(|next| Position { next, ..Position::default() }).collect();
+    let search = RefCell::new(Search { levels, ..search });
     let mut steps = 0;
     loop {
-        let Found { messages, status } =
-            store.search(&search, Request { holder: None, limits, has_counts: true }).await?;
+        let Found { messages, status } = store.search(&search, request).await?;
         steps += 1;
         match status {
             Status::Stalled if messages.is_empty() => return Err(StoreError::Full { accepts: 0 }),
@@ -206,6 +230,11 @@ impl Search {
     /// Starts a search. Without a selector, every message matches.
     pub(super) fn new(selector: Option<JmsSelector>) -> Self {
         Self { selector, ..Self::default() }
+    }
+
+    /// Returns whether the search extends to an offset.
+    pub(super) fn reaches(&self, offset: i64) -> bool {
+        self.last.is_none_or(|last| offset <= last)
     }
 
     /// Returns the message that the next step examines first.
@@ -292,11 +321,8 @@ impl Search {
                     return Some(Candidate { level, offset, is_returned: true });
                 }
             }
-            index.first_ready_from(level, position.next).map(|offset| Candidate {
-                level,
-                offset,
-                is_returned: false,
-            })
+            let offset = index.first_ready_from(level, position.next)?;
+            self.reaches(offset).then_some(Candidate { level, offset, is_returned: false })
         })
     }
 }

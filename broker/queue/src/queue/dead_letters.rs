@@ -135,17 +135,19 @@ impl Queue {
         self.dead.within(ALL).rev().flat_map(|(range, ())| range.rev())
     }
 
-    /// Delivers the remembered dead records again, as if they were new, and returns their number.
-    pub fn revive(&mut self) -> u64 {
-        let revived = self.dead.offset_count();
+    /// Delivers the remembered dead records within `bounds` again, as if they were new, and returns their number.
+    pub fn revive(&mut self, bounds: Range<i64>) -> u64 {
         if self.policy.order == DeliveryOrder::Key {
-            self.rescan_from = self.rescan_from.into_iter().chain(self.dead.first_offset()).min();
+            let first = self.dead.first_within(bounds.clone()).map(|(range, ())| range.start);
+            self.rescan_from = self.rescan_from.into_iter().chain(first).min();
         }
         // A record that is unfinished again keeps its key, even if a write was about to free that.
         for offsets in [&mut self.changes.freed_keys, &mut self.changes.committing_keys] {
-            offsets.retain(|offset| self.dead.get(*offset).is_none());
+            offsets.retain(|offset| !bounds.contains(offset) || self.dead.get(*offset).is_none());
         }
-        while let Some((range, ())) = self.dead.first_within(ALL) {
+        let mut revived = 0;
+        while let Some((range, ())) = self.dead.first_within(bounds.clone()) {
+            revived += length(&range);
             self.forget_dead(range.clone());
             self.transition(range, None, Some(Entry::new(0)));
         }

@@ -161,7 +161,7 @@ fn revived_record_keeps_its_place_among_its_key() {
         assert_eq!(h.fetch("a", 9), [offset]);
         h.acknowledge("a", offset..offset + 1, Outcome::Reject);
     }
-    h.queue.revive();
+    h.queue.revive(0..i64::MAX);
     assert_eq!(h.fetch("a", 9), [0]);
     h.acknowledge("a", 0..1, Outcome::Accept);
     h.commit(false);
@@ -218,7 +218,7 @@ fn most_recent_dead_records_can_be_revived() {
     h.acknowledge("a", 0..count as i64, Outcome::Reject);
     h.commit(false);
     h.fail_over();
-    assert_eq!(h.queue.revive(), DEAD_RECORDS_MAX);
+    assert_eq!(h.queue.revive(0..i64::MAX), DEAD_RECORDS_MAX);
     assert_eq!(h.fetch_ranges("a", count), [AcquiredRange { offsets: 5..count as i64, delivery_count: 1 }]);
 }
 

@@ -142,6 +142,7 @@ fn queue_requests_keep_their_format() {
         QueueCommand::Delete(STAMP),
         QueueCommand::Describe,
         QueueCommand::Revive,
+        QueueCommand::ReviveAt(1),
     ];
     assert_variants!("queue_command", commands);
     assert_variants!("queue_start", [QueueStart::Configured, QueueStart::Earliest]);

@@ -113,6 +113,9 @@ class Secured(ApiTest):
         self.assertEqual(self.call("POST redrives/kafka/retriers")["redriven"], 0)
         self.call("PUT queues/kafka/retriers", {"dead_letter_topic": ""})
         self.assertEqual(self.call("POST redrives/kafka/retriers")["revived"], 0)
+        self.call("POST redrives/kafka/retriers", {"record": "retried/0/0"}, status=404)
+        single = self.call("POST redrives/amqp/retried-jobs", {"to": "failed-jobs", "record": "1"})
+        self.assertEqual(single["redriven"], 1)
         for source in "topics", "amqp", "kafka":
             self.call(f"POST redrives/{source}/missing", status=404)
 

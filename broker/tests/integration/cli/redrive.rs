@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use testkit::{Broker, eventually};
+use testkit::{Broker, eventually, metrics};
 
 use super::queues::{Shell as _, numbered, words};
 use super::{BackgroundCommand, Client as _};
@@ -145,6 +145,72 @@ fn records_given_up_without_a_dead_letter_topic_are_revived() {
     assert_eq!(broker.json("redrive --group billing --dead")["revived"], 0);
     broker.assert_fails("redrive --group billing --dead --rate 5", 2, "cannot be used with");
     broker.assert_fails("redrive --from orders --group billing", 2, "cannot be used with");
+}
+
+#[test]
+fn one_record_that_was_given_up_is_revived_from_cluster_version_28() {
+    let mut broker = Broker::spawn(&["cluster.version.max=27"]);
+    broker.text("topic create orders");
+    broker.produce("orders", "a:0\nb:1\nc:2\n");
+    reject_all(&broker, "--delivery-limit 3 --dead-letter-topic=", 3);
+    let redrive = "redrive --queue billing --record orders/0/1";
+    broker.assert_fails(redrive, 1, "requires cluster version 28");
+    broker.unset("cluster.version.max");
+    broker.restart();
+    assert_eq!(broker.json(&format!("{redrive} --dry-run"))["revived"], 1);
+    eventually("the record is revived", || broker.run(&words(redrive), "").status.success());
+    for options in ["", " --dry-run"] {
+        broker.assert_fails(&format!("{redrive}{options}"), 1, "has no dead record orders-0-1");
+    }
+    broker.assert_fails("redrive --queue billing --record 0/1", 2, "TOPIC/PARTITION/OFFSET");
+    broker.restart();
+    assert_eq!(broker.text("consume orders --share-group billing -n 1 -f %o/%D"), "1/1");
+    assert_eq!(broker.json("redrive --group billing --dead --dry-run")["revived"], 2);
+}
+
+#[test]
+fn amqp_messages_are_taken_in_batches_or_singly_from_any_depth() {
+    let broker = Broker::spawn(&[]);
+    for name in ["dead", "work"] {
+        broker.text(&format!("queue create {name} --protocol amqp"));
+    }
+    broker.produce("dead", &numbered(10_500));
+    for id in ["named", "last"] {
+        broker.text(&format!("amqp publish --queue dead --property message_id={id} {id}"));
+    }
+    for selection in ["--record 10400", "--msg-id named"] {
+        let redrive = format!("redrive --queue dead --to work {selection}");
+        assert_eq!(broker.json(&format!("{redrive} --dry-run"))["redriven"], 1);
+        assert_eq!(broker.json(&redrive)["redriven"], 1);
+        broker.assert_fails(&redrive, 1, "has no ready message");
+    }
+    assert_eq!(broker.text("queue get work --raw -n 3"), "10400\nnamed\n");
+
+    let polls = || metrics::sum(&broker, "corelane_reactor_polls_total");
+    let before = polls();
+    assert_eq!(broker.json("redrive --queue dead --to work --max 2000")["redriven"], 2_000);
+    let taken = broker.text("queue get work --raw -n 2001");
+    assert!(taken.lines().map(|line| line.parse::<usize>().unwrap()).eq(0..2_000), "{taken}");
+    // A round trip takes at least four polls.
+    assert!(polls() - before < 2.0 * 4_000.0, "{} polls", polls() - before);
+}
+
+#[test]
+fn originals_in_alternating_partitions_are_fetched_once() {
+    let broker = Broker::spawn(&[]);
+    broker.text("topic create orders -p 2");
+    broker.text("topic create dlq.orders -p 1");
+    (0..2).for_each(|partition| broker.produce(&format!("orders -p {partition}"), &numbered(100)));
+    let letter = |number: usize| {
+        let [partition, offset] = [number % 2, number / 2].map(|it| it.to_string());
+        let headers = json!({
+            "__dlq.errors.topic": "orders", "__dlq.errors.partition": partition, "__dlq.errors.offset": offset,
+        });
+        json!({ "value": null, "headers": headers }).to_string() + "\n"
+    };
+    broker.ok(&words("produce dlq.orders --json-lines"), &(0..200).map(letter).collect::<String>());
+    assert_eq!(broker.json("redrive --from dlq.orders")["redriven"], 200);
+    assert!(metrics::sum(&broker, "corelane_request_latency_seconds_count{api=\"Fetch\"}") < 10.0);
 }
 
 #[test]

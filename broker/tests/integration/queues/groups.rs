@@ -59,7 +59,12 @@ fn alter(group: &ShareGroup, offsets: &[(i32, i64)], revive_dead: bool) -> Alter
     let partitions = offsets.iter().map(partition).collect();
     let topics =
         vec![AlterShareGroupOffsetsRequestTopic { topic_name: group.topic.as_str().into(), partitions }];
-    let request = AlterShareGroupOffsetsRequest { group_id: group.name.as_str().into(), topics, revive_dead };
+    let request = AlterShareGroupOffsetsRequest {
+        group_id: group.name.as_str().into(),
+        topics,
+        revive_dead,
+        revive_offset: -1,
+    };
     let mut response = AlterShareGroupOffsetsResponse::default();
     eventually("the coordinator has loaded", || {
         response = group.call_coordinator(0, &request);

@@ -22,6 +22,8 @@ use crate::router::Router;
 pub const HEADER_PREFIX: &str = "__dlq.errors.";
 /// The number of origins whose namespace an [`OriginReader`] remembers.
 const VERDICTS_MAX: usize = 1_000;
+/// The number of partitions whose last fetch response an [`OriginReader`] keeps.
+const READERS_MAX: usize = 64;
 
 /// The location of the record that died.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,7 +40,8 @@ pub struct Origin {
 /// has reported.
 #[derive(Default)]
 pub struct OriginReader {
-    reader: Option<PartitionReader>,
+    /// One reader per origin, because the dead letters of several partitions alternate.
+    readers: Vec<PartitionReader>,
     /// The topic whose records name the origins.
     dead_letter_topic: Option<String>,
     /// The topics that the user trusts in any namespace.
@@ -144,11 +147,15 @@ impl OriginReader {
         if !origin.has_partition(router)? {
             return Ok(None);
         }
-        self.reader.take_if(|reader| reader.topic != origin.topic || reader.partition != origin.partition);
-        // A share group with `read_uncommitted` also receives the records of aborted transactions.
-        let reader =
-            self.reader.get_or_insert_with(|| PartitionReader::new(&origin.topic, origin.partition, false));
-        match reader.first_in(router, origin.offset, origin.offset + 1) {
+        let known =
+            self.readers.iter().position(|it| it.partition == origin.partition && it.topic == origin.topic);
+        let index = known.unwrap_or_else(|| {
+            self.readers.truncate(READERS_MAX - 1);
+            // A share group with `read_uncommitted` also receives the records of aborted transactions.
+            self.readers.push(PartitionReader::new(&origin.topic, origin.partition, false));
+            self.readers.len() - 1
+        });
+        match self.readers[index].first_in(router, origin.offset, origin.offset + 1) {
             Err(error) if is_out_of_range(&error) => Ok(None),
             found => found,
         }

@@ -4,11 +4,13 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use wire::kafka::ErrorCode;
+use wire::kafka::describe_record::{DescribeRecordRequest, DescribeRecordResponse};
 use wire::kafka::record::Record;
 
 use crate::error::CliError;
 use crate::fetch::{self, Fetch, FetchedBatch, PARTITION_BYTES};
 use crate::offsets::{LATEST, offsets};
+use crate::record_id::RecordId;
 use crate::router::Router;
 
 const FETCH_WAIT: Duration = Duration::from_millis(100);
@@ -87,6 +89,25 @@ impl PartitionReader {
         }
         Ok(batches)
     }
+}
+
+/// Returns a record with its state in every share group, as its leader knows them.
+pub fn describe(router: &mut Router, id: &RecordId) -> Result<DescribeRecordResponse, CliError> {
+    let request = DescribeRecordRequest {
+        topic: id.topic.as_str().into(),
+        partition_index: id.partition,
+        offset: id.offset,
+    };
+    router.retry(|router| {
+        let leader = fetch::leader_of(&*router.topic(&id.topic)?, id.partition);
+        let response = router.cluster.connection_to(leader)?.call_extension(&request)?;
+        CliError::check(
+            || format!("cannot describe {id}"),
+            response.error_code,
+            response.error_message.as_deref(),
+        )?;
+        Ok(response)
+    })
 }
 
 /// Returns whether an error means that the requested offset is outside the log.

@@ -238,19 +238,31 @@ pub fn set_start_offsets(
     id: &str,
     offsets: &[((Str, i32), i64)],
 ) -> Result<(), CliError> {
-    alter(cluster, id, offsets, false).map(drop)
+    alter(cluster, id, offsets, AlterShareGroupOffsetsRequest::default()).map(drop)
 }
 
-/// Revives the records of one queue that died without a dead-letter topic, and returns their number.
-pub fn revive(cluster: &mut Cluster, id: &str, topic: &Str, index: i32) -> Result<i64, CliError> {
-    alter(cluster, id, &[((topic.clone(), index), 0)], true)
+/// Revives the records of one queue that died without a dead-letter topic, or only the one at `offset`. Returns their
+/// number.
+pub fn revive(
+    cluster: &mut Cluster,
+    id: &str,
+    topic: &Str,
+    index: i32,
+    offset: Option<i64>,
+) -> Result<i64, CliError> {
+    let request = AlterShareGroupOffsetsRequest {
+        revive_dead: offset.is_none(),
+        revive_offset: offset.unwrap_or(-1),
+        ..Default::default()
+    };
+    alter(cluster, id, &[((topic.clone(), index), -1)], request)
 }
 
 fn alter(
     cluster: &mut Cluster,
     id: &str,
     offsets: &[((Str, i32), i64)],
-    revive_dead: bool,
+    request: AlterShareGroupOffsetsRequest,
 ) -> Result<i64, CliError> {
     let partition = |((_, index), offset): &((Str, i32), i64)| AlterShareGroupOffsetsRequestPartition {
         partition_index: *index,
@@ -260,13 +272,17 @@ fn alter(
         let (topic_name, partitions) = (chunk[0].0.0.clone(), chunk.iter().map(partition).collect());
         AlterShareGroupOffsetsRequestTopic { topic_name, partitions }
     });
-    let request =
-        AlterShareGroupOffsetsRequest { group_id: id.into(), topics: topics.collect(), revive_dead };
+    let request = AlterShareGroupOffsetsRequest { group_id: id.into(), topics: topics.collect(), ..request };
     let broker = cluster.coordinator(CoordinatorType::Group, id)?;
     let response = cluster.connection_to(broker)?.call(&request)?;
-    let action = if revive_dead { "revive the dead records" } else { "set the start offsets" };
+    let is_revival = request.revive_dead || request.revive_offset >= 0;
+    let action = if is_revival { "revive the dead records" } else { "set the start offsets" };
     let is_active = response.error_code == ErrorCode::NonEmptyGroup.code();
-    let hint = is_active.then_some("the group has active members; stop its consumers first");
+    let hint = is_active.then_some(if is_revival {
+        "upgrade the brokers to revive a single record"
+    } else {
+        "the group has active members; stop its consumers first"
+    });
     let message = hint.or(response.error_message.as_deref());
     CliError::check(|| format!("cannot {action} of group {id}"), response.error_code, message)?;
     let mut revived = 0;

@@ -69,7 +69,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// Runs `corelane redrive`.
 pub fn run(args: &RedriveArgs) -> Result<(), CliError> {
     let Some(source) = args.from.as_deref() else {
-        return revive::run(args.group.as_deref().unwrap_or_default(), args.dry_run);
+        return revive::run(args.group.as_deref().unwrap_or_default(), args.record.as_deref(), args.dry_run);
     };
     let group = checkpoint::group_for(source);
     let on_position = [CommandLine::new("corelane user grant USER read,write")

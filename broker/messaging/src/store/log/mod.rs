@@ -262,6 +262,15 @@ impl Store for LogStore {
             .unwrap_or_else(|| Box::pin(self.take_messages(holder, limits)))
     }
 
+    fn take_at(
+        &self,
+        holder: HolderId,
+        offset: i64,
+        client: ClientKey,
+    ) -> StoreFuture<'_, Vec<StoredMessage>> {
+        Box::pin(selection::take_at(self, holder, offset, client))
+    }
+
     fn settle(&self, holder: HolderId, offsets: Range<i64>, settlement: Settlement) {
         let holders = self.holders.borrow();
         let Some(name) = holders.get(&holder) else { return };

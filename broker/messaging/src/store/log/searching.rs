@@ -70,7 +70,11 @@ impl Searchable for LogStore {
             self.mark_returned(&mut found.messages, request.has_counts);
             self.wake_dead_letters();
             self.release_chunks();
-            if found.status == Status::Finished && self.share.machine().scanned_end() < visible_end {
+            let scanned_end = self.share.machine().scanned_end();
+            if found.status == Status::Finished
+                && scanned_end < visible_end
+                && search.borrow().reaches(scanned_end)
+            {
                 found.status =
                     if self.next_scan() == Step::Done { Status::Stalled } else { Status::Unfinished };
             }

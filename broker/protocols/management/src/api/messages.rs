@@ -1,12 +1,14 @@
 //! Publishes, gets and peeks at messages.
 
 use std::cell::Cell;
+use std::fmt::Write as _;
 use std::rc::Rc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use broker_messaging::auth::Client;
-use broker_messaging::consume::{ConsumerId, Delivery, DeliverySink, Inbox, Settlement};
+use broker_messaging::consume::{ConsumerId, Delivery, DeliverySink, Inbox, Settlement, Wanted};
+use broker_messaging::host::StoredMessage;
 use broker_messaging::publish::{ConfirmSink, Publisher};
 use broker_messaging::stats::{ChannelInfo, Event};
 use broker_messaging::{Message, declare, host};
@@ -22,7 +24,7 @@ use wire::amqp::properties::{self, Properties};
 use wire_client::amqp_json::properties_to_json;
 
 use super::{Call, exchanges, queues};
-use crate::document::{self, Object, missing, open_object, short_string};
+use crate::document::{self, Object, missing, short_string};
 use crate::limits;
 use crate::response::{Failure, Response, Result};
 
@@ -100,8 +102,8 @@ pub(super) async fn get(call: &Call<'_>, vhost: &str, queue: &str) -> Result {
     let format = PayloadFormat::new(body.required_text("encoding")?, body.integer("truncate")?)?;
     let mut out = String::from("[");
     for (delivery, remaining) in take(call, &client, queue, count, settlement).await? {
-        let state = json!({ "redelivered": delivery.is_redelivered, "message_count": remaining });
-        write_message(&mut out, &delivery.message, state, &format).await;
+        let state = format!(r#""redelivered":{},"message_count":{remaining}"#, delivery.is_redelivered);
+        write_message(&mut out, &delivery.message, &state, &format).await;
     }
     Ok(Response::new(200, out + "]"))
 }
@@ -115,11 +117,12 @@ pub(super) async fn peek(call: &Call<'_>, vhost: &str, queue: &str) -> Result {
     let format = PayloadFormat::new(query.text("encoding")?.unwrap_or("auto"), query.integer("truncate")?)?;
     let count = query.integer::<u64>("count")?.unwrap_or(1).min(limits::MESSAGES_MAX);
     let mut out = String::from("[");
-    for stored in host::peek(call.messaging, &queue, count as u32).await? {
-        let record = record_name(stored.offset, &stored.message);
-        let state =
-            json!({ "redelivered": stored.is_redelivered, "offset": stored.offset, "record": record });
-        write_message(&mut out, &stored.message, state, &format).await;
+    for StoredMessage { offset, is_redelivered, message } in
+        host::peek(call.messaging, &queue, count as u32).await?
+    {
+        let record = record_name(offset, &message);
+        let state = format!(r#""redelivered":{is_redelivered},"offset":{offset},"record":"{record}""#);
+        write_message(&mut out, &message, &state, &format).await;
     }
     Ok(Response::new(200, out + "]"))
 }
@@ -211,16 +214,20 @@ async fn take(
     }
     let inbox = Inbox::new(call.messaging, client, 0, Rc::new(NoConsumers));
     let (mut taken, mut bytes) = (Vec::new(), 0);
-    while (taken.len() as u64) < count.min(limits::MESSAGES_MAX) && bytes < limits::MESSAGES_BYTES_MAX {
-        let Some((mut delivery, remaining)) = inbox.get(queue, false).await? else {
+    let count = count.min(limits::MESSAGES_MAX) as usize;
+    while taken.len() < count && bytes < limits::MESSAGES_BYTES_MAX {
+        let (deliveries, ready) = inbox.take(queue, Wanted::Next((count - taken.len()) as u32)).await?;
+        if deliveries.is_empty() {
             record(call, Event::GetEmpty);
             break;
-        };
-        record(call, if settlement == Settlement::Acknowledge { Event::GetNoAck } else { Event::Get });
-        delivery.message = delivery.message.detached();
-        bytes += delivery.message.bytes();
-        call.messaging.traffic(ClientProtocol::Amqp).count_delivered(delivery.message.bytes());
-        taken.push((delivery, remaining));
+        }
+        for (later, mut delivery) in (0..deliveries.len() as u32).rev().zip(deliveries) {
+            record(call, if settlement == Settlement::Acknowledge { Event::GetNoAck } else { Event::Get });
+            delivery.message = delivery.message.detached();
+            bytes += delivery.message.bytes();
+            call.messaging.traffic(ClientProtocol::Amqp).count_delivered(delivery.message.bytes());
+            taken.push((delivery, ready.saturating_add(later)));
+        }
         reactor::yield_if_needed().await;
     }
     for receipt in taken.iter().filter_map(|(delivery, _)| delivery.receipt) {
@@ -293,17 +300,21 @@ impl PayloadFormat {
     }
 }
 
-/// Appends a message with the members of `state` to an unfinished array.
-async fn write_message(out: &mut String, message: &Message, mut state: Value, format: &PayloadFormat) {
+/// Appends a message to an unfinished array. `state` is the JSON text of further members.
+async fn write_message(out: &mut String, message: &Message, state: &str, format: &PayloadFormat) {
     let payload = &message.body[..message.body.len().min(format.bytes_max)];
     let text = std::str::from_utf8(payload).ok().filter(|_| !format.is_always_base64);
-    let members = json!({
-        "exchange": message.exchange().as_str(), "routing_key": message.routing_key().as_str(),
-        "properties": properties_to_json(&message.properties()), "payload_bytes": message.body.len(),
-        "payload_encoding": if text.is_some() { "string" } else { "base64" },
-    });
-    document::extend(&mut state, members);
-    out.extend([if out.ends_with('[') { "" } else { "," }, &open_object(&state), ",\"payload\":\""]);
+    let separator = if out.ends_with('[') { "" } else { "," };
+    // Writing to a `String` cannot fail.
+    let _ = write!(
+        out,
+        r#"{separator}{{{state},"exchange":{},"routing_key":{},"properties":{},"payload_bytes":{},"payload_encoding":"{}","payload":""#,
+        Value::from(message.exchange().as_str()),
+        Value::from(message.routing_key().as_str()),
+        Value::from(properties_to_json(&message.properties())),
+        message.body.len(),
+        if text.is_some() { "string" } else { "base64" },
+    );
     if let Some(mut rest) = text {
         while !rest.is_empty() {
             let end = (limits::CHUNK_BYTES..rest.len()).find(|index| rest.is_char_boundary(*index));

@@ -4,19 +4,23 @@
 //!
 //! One request is one bounded step with the caller's permissions. It takes messages, publishes them, and acknowledges
 //! each only after its confirm, so a failure can duplicate a message but not lose it. All other messages return to
-//! their places without a delivery being counted, and the next step examines them again.
+//! their places without a delivery being counted, and the next step examines them again. A browser finds the messages
+//! that are selected by name or ID, so that no others are taken.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use broker_messaging::auth::Client;
-use broker_messaging::consume::{Inbox, Receipt, Settlement};
+use broker_messaging::consume::{Delivery, Inbox, Receipt, Settlement, Wanted};
+use broker_messaging::host::{Browser, StoredMessage};
 use broker_messaging::publish::{ConfirmSink, Publisher, Routes};
 use broker_messaging::redrive::Redriven;
 use broker_messaging::{Message, Messaging, host};
 use broker_metadata::access::audit;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueType};
+use broker_metadata::version::SINGLE_REDRIVES;
 use broker_server::namespaces::{self, Subject};
 use serde_json::{Value, json};
 use wire::kafka::Str;
@@ -31,6 +35,7 @@ use crate::response::{Failure, Response, Result};
 /// The state of one request.
 struct Step<'a> {
     messaging: &'a Rc<Messaging>,
+    client: &'a Rc<Client>,
     source: &'a QueueDefinition,
     to: Option<&'a str>,
     message_id: Option<&'a str>,
@@ -44,6 +49,9 @@ struct Step<'a> {
     count: u64,
     /// The number of messages that are yet to be examined.
     remaining: u64,
+    search: Option<Search>,
+    /// The messages that were taken, and are yet to be examined.
+    batch: VecDeque<Delivery>,
     publisher: Publisher,
     confirms: Rc<Confirms>,
     /// The number of stored messages in each target.
@@ -55,6 +63,13 @@ struct Step<'a> {
     failures: Vec<Value>,
     /// The reason why another step would make no progress.
     error: Option<String>,
+}
+
+/// The search for the messages with a name or a message ID.
+struct Search {
+    browser: Browser,
+    page: std::vec::IntoIter<StoredMessage>,
+    is_last_page: bool,
 }
 
 /// Whether each message was stored, in the order of publishing.
@@ -86,18 +101,28 @@ pub(super) async fn redrive(call: &Call<'_>, vhost: &str, queue: &str, record: O
         Some(depth) => depth,
         None => host::status(messaging, &source, false).await?.depth.ready,
     };
+    let (message_id, is_dry_run) = (body.text("message_id")?, body.flag("dry_run")?);
+    let is_named = message_id.or(record).is_some();
+    let search = (is_named && (is_dry_run || SINGLE_REDRIVES.is_open(&call.topology.image))).then(|| {
+        let offset = record.and_then(|name| name.split('@').next()?.parse().ok()).unwrap_or(0_i64).max(0);
+        let browser = Browser::starting_at(Arc::clone(&source), offset);
+        Search { browser, page: Vec::new().into_iter(), is_last_page: false }
+    });
     let confirms = Rc::new(Confirms::default());
     let mut step = Step {
         messaging,
+        client: &client,
         source: &source,
         to,
-        message_id: body.text("message_id")?,
+        message_id,
         record,
         origin: body.text("origin")?,
         skips_failed: body.flag("skip_failed")?,
-        includes_expired: body.flag("include_expired")? || body.text("message_id")?.or(record).is_some(),
+        includes_expired: body.flag("include_expired")? || is_named,
         count: body.integer("count")?.unwrap_or(u64::MAX),
         remaining: depth,
+        search,
+        batch: VecDeque::new(),
         publisher: Publisher::new(messaging, &client, confirms.clone()),
         confirms,
         targets: BTreeMap::new(),
@@ -107,12 +132,12 @@ pub(super) async fn redrive(call: &Call<'_>, vhost: &str, queue: &str, record: O
         failures: Vec::new(),
         error: None,
     };
-    if body.flag("dry_run")? {
+    if is_dry_run {
         step.preview().await?;
     } else if namespaces::is_full(&messaging.context, Subject::Vhost(vhost)) {
         return Err(Failure::bad_request("the namespace exceeds its storage quota"));
     } else {
-        step.run(&client).await;
+        step.run().await;
     }
     let redriven: u64 = step.targets.values().sum();
     Ok(Response::json(&json!({
@@ -130,14 +155,15 @@ fn has_name(offset: i64, message: &Message, name: &str) -> bool {
 }
 
 impl Step<'_> {
-    /// Examines the first messages without taking them.
+    /// Examines the first messages, or the named ones, without taking them.
     async fn preview(&mut self) -> Result<()> {
-        let messages =
-            host::peek(self.messaging, self.source, self.remaining.min(MESSAGES_MAX) as u32).await?;
-        for stored in messages {
-            if self.count == 0 || self.remaining == 0 {
-                break;
-            }
+        let mut messages = Vec::new().into_iter();
+        if self.search.is_none() {
+            let count = self.remaining.min(MESSAGES_MAX) as u32;
+            messages = host::peek(self.messaging, self.source, count).await?.into_iter();
+        }
+        while self.count > 0 && self.remaining > 0 {
+            let Some(stored) = self.find().await?.or_else(|| messages.next()) else { break };
             if let Some((redriven, _)) = self.examine(stored.offset, &stored.message) {
                 *self.targets.entry(redriven.target.to_string()).or_default() += 1;
             }
@@ -146,13 +172,36 @@ impl Step<'_> {
         Ok(())
     }
 
-    async fn run(&mut self, client: &Rc<Client>) {
-        let inbox = Inbox::new(self.messaging, client, 0, Rc::new(NoConsumers));
+    /// Browses up to the next selected message, if there is a search. Counts the others as examined.
+    async fn find(&mut self) -> Result<Option<StoredMessage>> {
+        while self.remaining > 0
+            && let Some(search) = &mut self.search
+        {
+            if let Some(stored) = search.page.next() {
+                if self.selects(stored.offset, &stored.message) {
+                    return Ok(Some(stored));
+                }
+                self.remaining -= 1;
+                self.unmatched += 1;
+            } else if search.is_last_page {
+                self.remaining = 0;
+            } else {
+                let page = search.browser.next_page(self.messaging, self.client, MESSAGES_MAX as u32).await?;
+                (search.page, search.is_last_page) = (page.0.into_iter(), page.1);
+            }
+            reactor::yield_if_needed().await;
+        }
+        Ok(None)
+    }
+
+    async fn run(&mut self) {
+        let inbox = Inbox::new(self.messaging, self.client, 0, Rc::new(NoConsumers));
         let (mut sent, mut kept) = (Vec::new(), Vec::new());
         self.error = self.publish(&inbox, &mut sent, &mut kept).await.err().map(|failure| failure.reason);
+        kept.extend(self.batch.drain(..).filter_map(|delivery| delivery.receipt));
         if !sent.is_empty() {
             let name = audit::qualified(&self.source.vhost, &self.source.name);
-            audit::done(&client.user.session, "redrive messages", audit::Subject::Queue, &name);
+            audit::done(&self.client.user.session, "redrive messages", audit::Subject::Queue, &name);
         }
         let _ = reactor::timeout(REDRIVE_TIMEOUT, self.publisher.flush()).await;
         let results = self.confirms.0.borrow().clone();
@@ -180,7 +229,7 @@ impl Step<'_> {
         inbox.close().await;
     }
 
-    /// Takes and publishes messages until a limit is reached. Every receipt ends up in `sent` or in `kept`.
+    /// Takes and publishes messages until a limit is reached. Every receipt ends up in `sent`, `kept` or the batch.
     async fn publish(
         &mut self,
         inbox: &Inbox,
@@ -192,35 +241,73 @@ impl Step<'_> {
         while self.remaining > 0
             && self.count > 0
             && sent.len() < REDRIVE_STEP_MESSAGES_MAX
-            && deadline.is_none_or(|deadline| reactor::now() < deadline)
+            && (self.failed == 0 || self.skips_failed)
         {
-            if kept.len() as u64 >= MESSAGES_MAX {
-                return Err(Failure::bad_request(format!("a redrive skips at most {MESSAGES_MAX} messages")));
-            }
             if !self.publisher.is_ready() {
                 let ready = reactor::timeout(REDRIVE_TIMEOUT, self.publisher.ready()).await;
                 ready.map_err(|_| {
                     Failure::unavailable("publishing is blocked by a quota or an unavailable queue")
                 })?;
             }
-            let taken = inbox.get(&self.source.name, false).await?;
-            let Some((receipt, letter)) = taken.and_then(|(it, _)| Some((it.receipt?, it.message))) else {
-                self.remaining = 0;
-                break;
+            if kept.len() as u64 >= MESSAGES_MAX {
+                return Err(Failure::bad_request(format!("a redrive skips at most {MESSAGES_MAX} messages")));
+            }
+            let Some(Delivery { receipt: Some(receipt), message: letter, .. }) = self.batch.pop_front()
+            else {
+                if deadline.is_some_and(|deadline| reactor::now() >= deadline) {
+                    break;
+                } else if self.search.is_some() {
+                    self.take_selected(inbox, kept).await?;
+                } else {
+                    // The batches grow with the number of skipped messages.
+                    let room = self.remaining.min((REDRIVE_STEP_MESSAGES_MAX - sent.len()) as u64);
+                    let wanted = Wanted::Next(self.count.max(kept.len() as u64).min(room) as u32);
+                    self.batch = inbox.take(&self.source.name, wanted).await?.0.into();
+                    if self.batch.is_empty() {
+                        self.remaining = 0;
+                    }
+                }
+                continue;
             };
             if let Some((Redriven { target, message }, routes)) = self.examine(receipt.offset(), &letter) {
                 self.publisher.send(&routes, &message);
                 sent.push((receipt, target));
-                deadline.get_or_insert(reactor::now() + REDRIVE_STEP_TIME);
+                deadline.get_or_insert_with(|| reactor::now() + REDRIVE_STEP_TIME);
             } else {
                 kept.push(receipt);
-            }
-            if self.failed > 0 && !self.skips_failed {
-                break;
             }
             reactor::yield_if_needed().await;
         }
         Ok(())
+    }
+
+    /// Makes the next selected message the batch. Other partitions may have messages at its offset, which are kept.
+    async fn take_selected(&mut self, inbox: &Inbox, kept: &mut Vec<Receipt>) -> Result<()> {
+        let Some(StoredMessage { offset, message, .. }) = self.find().await? else { return Ok(()) };
+        while let Some(delivery) = inbox.take(&self.source.name, Wanted::At(offset)).await?.0.pop() {
+            if self.selects(offset, &delivery.message) {
+                self.batch.push_back(delivery);
+                return Ok(());
+            }
+            kept.extend(delivery.receipt);
+        }
+        self.remaining -= 1;
+        self.fail(&message, "a consumer has taken it, or it waits for an earlier message of its group");
+        Ok(())
+    }
+
+    fn selects(&self, offset: i64, letter: &Message) -> bool {
+        self.message_id.is_none_or(|wanted| Some(wanted.as_bytes()) == letter.properties().message_id)
+            && self.record.is_none_or(|wanted| has_name(offset, letter, wanted))
+            && self.origin.is_none_or(|origin| Redriven::has_died_in(letter, origin))
+    }
+
+    fn fail(&mut self, letter: &Message, reason: &str) {
+        self.failed += 1;
+        if self.failures.len() < REDRIVE_FAILURES_MAX {
+            let id = letter.properties().message_id.map(String::from_utf8_lossy);
+            self.failures.push(json!({ "message_id": id, "reason": reason }));
+        }
     }
 
     /// Counts a message, and returns it with its routes unless it must stay in the source.
@@ -231,11 +318,7 @@ impl Step<'_> {
             return None;
         }
         self.remaining -= 1;
-        let id = letter.properties().message_id;
-        if self.message_id.is_some_and(|wanted| Some(wanted.as_bytes()) != id)
-            || self.record.is_some_and(|wanted| !has_name(offset, letter, wanted))
-            || self.origin.is_some_and(|origin| !Redriven::has_died_in(letter, origin))
-        {
+        if !self.selects(offset, letter) {
             self.unmatched += 1;
             return None;
         }
@@ -248,11 +331,7 @@ impl Step<'_> {
                 Some(routed)
             }
             Err(Failure { reason, .. }) => {
-                self.failed += 1;
-                if self.failures.len() < REDRIVE_FAILURES_MAX {
-                    self.failures
-                        .push(json!({ "message_id": id.map(String::from_utf8_lossy), "reason": reason }));
-                }
+                self.fail(letter, &reason);
                 None
             }
         }

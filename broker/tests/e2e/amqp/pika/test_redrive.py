@@ -56,6 +56,19 @@ class Redrive(DeadLetters):
         self.assert_fails("has no ready message", "redrive", "--queue", self.dead, "--record", record)
         self.assertEqual((self.bodies(self.work), self.bodies(self.dead)), ("b", "ac"))
 
+    def test_one_message_is_taken_from_any_priority_or_partition(self):
+        self.broker.cli("topic", "create", topic := self.unique(), "-p", 3)
+        ranked = {"x-max-priority": 5}
+        temporary = self.amqp.queue_declare(self.unique(), auto_delete=True, arguments=ranked).method.queue
+        for queue in temporary, self.declare(ranked), self.declare({"x-source": topic}):
+            for number, name in enumerate("abcdef"):
+                self.amqp.basic_publish("", queue, name, pika.BasicProperties(message_id=name, priority=number % 3))
+            records = {it["payload"]: it["record"] for it in self.api("GET", f"queues/%2F/{queue}/peek?count=9")}
+            for selection in ("--record", records["d"]), ("--msg-id", "e"), ("--record", records["c"]):
+                self.broker.cli("redrive", "--queue", queue, "--to", self.work, *selection)
+            left = sorted((body, get.redelivered) for get, _, body in self.drain(queue))
+            self.assertEqual((self.bodies(self.work), left), ("dec", [(b"a", False), (b"b", False), (b"f", False)]))
+
     def test_messages_return_only_to_their_queue_with_their_address(self):
         other = self.declare()
         self.amqp.queue_bind(other, self.work)

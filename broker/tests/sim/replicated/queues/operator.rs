@@ -255,7 +255,7 @@ pub(super) async fn reset_offsets(workload: &Workload, client: &mut RoutingClien
     let request = AlterShareGroupOffsetsRequest {
         group_id: workload.plan.groups[0].name.into(),
         topics: vec![AlterShareGroupOffsetsRequestTopic { topic_name: TOPIC.into(), partitions }],
-        revive_dead: false,
+        ..Default::default()
     };
     change_empty_group(workload, client, 0, &request, |response| {
         let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);

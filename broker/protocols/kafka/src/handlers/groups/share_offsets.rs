@@ -8,6 +8,7 @@ use std::rc::Rc;
 
 use broker_coordinator::group::consumer::{GroupError, GroupQueues, GroupType};
 use broker_features::queue::commands::{self, CommandResult};
+use broker_metadata::version::{Gate, SINGLE_REDRIVES};
 use broker_metadata::view::{Access, AccessError, Operation, POP_QUEUE_PREFIX, Resource, TopicRef};
 use broker_shard::PartitionId;
 use broker_shard::queues::{QueueCommand, QueueStats};
@@ -26,7 +27,7 @@ use wire::kafka::describe_share_group_offsets::{
 use wire::kafka::{ErrorCode, Str, Uuid};
 
 use super::consumers::check_protocol_enabled;
-use super::{caller, respond_to_member, with_runtime};
+use super::{audit_protected, caller, respond_to_member, with_runtime};
 use crate::handlers::response::{Response, respond_yielding};
 use crate::handlers::{Context, IncomingRequest, RequestError, yielding};
 
@@ -207,8 +208,9 @@ async fn alter_queues(
     request: &mut IncomingRequest,
     body: AlterShareGroupOffsetsRequest,
 ) -> Result<Vec<AlterShareGroupOffsetsResponseTopic>, GroupError> {
-    let (group, is_revival) = (body.group_id.detached(), body.revive_dead);
+    let (group, is_revival) = (body.group_id.detached(), body.revive_dead || body.revive_offset >= 0);
     check_change(context, request, &group, Access::Read)?;
+    let revival = revival(context, body.revive_offset)?;
     park(context, request, body.topics.iter().map(|topic| 1 + topic.partitions.len()).sum())?;
     // The accepted partitions, each with its position in the response and its new start offset.
     let (mut topics, mut accepted) = (Vec::with_capacity(body.topics.len()), Vec::new());
@@ -260,10 +262,7 @@ async fn alter_queues(
         let partition =
             PartitionId { topic: topic.topic_id, index: topic.partitions[position].partition_index };
         if queues.is_ready(&topic.topic_name, partition) {
-            calls.push((
-                partition,
-                stamp.map_or(QueueCommand::Revive, |stamp| QueueCommand::Reset(stamp, offset)),
-            ));
+            calls.push((partition, stamp.map_or(revival, |stamp| QueueCommand::Reset(stamp, offset))));
             positions.push((topic_position, position));
         } else {
             let error = if is_revival { NO_QUEUE } else { NOT_CREATED };
@@ -278,6 +277,7 @@ async fn alter_queues(
             Ok(Some(stats)) if is_revival => partition.revived_records = stats.revivable.cast_signed(),
             Ok(_) => {}
             Err(ErrorCode::PolicyViolation) => {
+                audit_protected(request, &group);
                 *partition = altered_partition(partition.partition_index, Err(AccessError::PROTECTED_GROUP));
             }
             Err(code) => partition.error_code = code.code(),
@@ -285,6 +285,19 @@ async fn alter_queues(
     })
     .await;
     Ok(topics)
+}
+
+/// Returns the command that revives the record at an offset, or all records if that is negative.
+fn revival(context: &Context, offset: i64) -> Result<QueueCommand, GroupError> {
+    if offset < 0 {
+        Ok(QueueCommand::Revive)
+    } else if context.shard.with_image(|image| SINGLE_REDRIVES.is_open(image)) {
+        Ok(QueueCommand::ReviveAt(offset))
+    } else {
+        let Gate { feature, version, .. } = SINGLE_REDRIVES;
+        let message = format!("{feature} requires cluster version {version}.");
+        Err(GroupError { code: ErrorCode::InvalidRequest, message: Some(message.into()) })
+    }
 }
 
 fn altered_partition(
@@ -331,7 +344,11 @@ async fn delete_queues(
     let deleted = with_runtime(context, &group, move |runtime| async move {
         Ok(runtime.delete_queues(&caller, &id, Some(names.into_iter().collect())).await)
     });
-    let had_queues: BTreeSet<Uuid> = deleted.await??.by_topic().map(|(_, id, _)| id).collect();
+    let deleted = deleted.await?;
+    if deleted.as_ref().is_err_and(|error| error.code == ErrorCode::PolicyViolation) {
+        audit_protected(request, &group);
+    }
+    let had_queues: BTreeSet<Uuid> = deleted?.by_topic().map(|(_, id, _)| id).collect();
     let result = |(topic_name, found): (Str, Result<(Uuid, usize), AccessError>)| {
         let outcome =
             found.and_then(|(id, _)| had_queues.contains(&id).then_some(id).ok_or(NOTHING_TO_DELETE));

@@ -9,6 +9,8 @@ use crate::api::parameter::{Parameter, option};
 
 const TO: Parameter = option("to", Name, "The target; by default the origin of each dead letter.");
 const CURSOR: Parameter = option("cursor", LongText, "Continues the request that returned this cursor.");
+const RECORD: Parameter =
+    option("record", LongText, "Redrives only this dead letter, as `redrive --record` does.");
 const MAX: Parameter = option("max", Integer(1, INT_MAX), "The maximum number of messages in this request.");
 const RATE: Parameter = option("rate", Integer(1, INT_MAX), "The maximum number of messages per second.");
 const SKIP_FAILED: Parameter = option(
@@ -27,6 +29,7 @@ pub(super) const REDRIVES: &[Endpoint] = &[
         parameters: &[
             TOPIC.passed_as("from"),
             TO,
+            RECORD,
             CURSOR,
             MAX,
             RATE,
@@ -45,6 +48,7 @@ pub(super) const REDRIVES: &[Endpoint] = &[
             QUEUE.passed_as("queue"),
             VHOST,
             TO,
+            RECORD,
             CURSOR,
             MAX,
             RATE,
@@ -63,6 +67,6 @@ pub(super) const REDRIVES: &[Endpoint] = &[
         command: "redrive --protocol=kafka --time-limit-ms=5000",
         summary: "Redrive the dead letters of a share group, or revive them if it has no dead-letter topic",
         response: "GroupRedrive",
-        parameters: &[GROUP.passed_as("queue"), TO, CURSOR, MAX, RATE, SKIP_FAILED, DRY_RUN],
+        parameters: &[GROUP.passed_as("queue"), TO, RECORD, CURSOR, MAX, RATE, SKIP_FAILED, DRY_RUN],
     },
 ];

@@ -10,7 +10,7 @@ use wire_text::Text;
 
 use super::api::{Api, exchange_name};
 use super::kinds::{EXCHANGE, QUEUE};
-use super::{Result, show, table};
+use super::{Result, table};
 use crate::args::amqp::entities::PublishArgs;
 use crate::args::queues::ReadArgs;
 
@@ -47,8 +47,8 @@ pub(super) fn publish(api: &mut Api<'_>, args: &PublishArgs) -> Result {
 }
 
 /// Converts a message of the management API to the JSON output, which has the body in the same fields as a record.
-pub(super) fn to_json(message: &Value) -> Value {
-    let mut fields = message.as_object().cloned().unwrap_or_default();
+pub(super) fn to_json(message: Value) -> Value {
+    let Value::Object(mut fields) = message else { return message };
     let is_base64 = fields.remove("payload_encoding").is_some_and(|encoding| encoding == "base64");
     let body = if is_base64 { "value_base64" } else { "value" };
     for (from, to) in [("payload", body), ("payload_bytes", "size_bytes")] {
@@ -82,8 +82,8 @@ fn read_body(args: &PublishArgs) -> Result<Vec<u8>> {
 }
 
 /// Prints the messages in a response of the management API, in JSON with one per line.
-pub(super) fn print(api: &mut Api<'_>, messages: &Value, args: &ReadArgs) -> Result {
-    let messages = show::items(messages);
+pub(super) fn print(api: &mut Api<'_>, messages: Value, args: &ReadArgs) -> Result {
+    let messages = if let Value::Array(messages) = messages { messages } else { Vec::new() };
     if messages.is_empty() && !output::is_json() {
         // The user may be permitted to read the queue, but not to describe it.
         let target = api.object(&QUEUE, &args.queue.name)?;
@@ -95,18 +95,20 @@ pub(super) fn print(api: &mut Api<'_>, messages: &Value, args: &ReadArgs) -> Res
             _ => note("the queue has no ready messages"),
         }
     }
-    for (index, message) in messages.iter().enumerate() {
-        if args.raw && !output::is_json() {
-            let mut body = decode_payload(message)?;
-            body.extend((args.count > 1).then_some(b'\n'));
-            output::write(&body)?;
+    let mut out = Vec::new();
+    for (index, message) in messages.into_iter().enumerate() {
+        if output::is_json() {
+            serde_json::to_writer(&mut out, &to_json(message)).map_err(std::io::Error::from)?;
+            out.push(b'\n');
+        } else if args.raw {
+            out.append(&mut decode_payload(&message)?);
+            out.extend((args.count > 1).then_some(b'\n'));
         } else {
-            output::print(&to_json(message), |_| {
-                format!("{}{}", if index == 0 { "" } else { "\n" }, render(message))
-            })?;
+            out.extend((index > 0).then_some(b'\n'));
+            out.extend_from_slice(render(&message).as_bytes());
         }
     }
-    Ok(())
+    output::write(&out)
 }
 
 fn decode_payload(message: &Value) -> Result<Vec<u8>> {

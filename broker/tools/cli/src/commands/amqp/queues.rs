@@ -95,7 +95,7 @@ pub(crate) fn protect(api: &mut Api<'_>, name: &str, is_protected: bool) -> Resu
 
 pub(crate) fn peek(api: &mut Api<'_>, args: &ReadArgs, truncate_bytes: Option<u64>) -> Result {
     let found = fetch_ready(api, &args.queue.name, args.count, truncate_bytes)?;
-    messages::print(api, &found, args)
+    messages::print(api, found, args)
 }
 
 pub(crate) fn get(api: &mut Api<'_>, args: &ReadArgs, requeue: bool, reject: bool) -> Result {
@@ -107,7 +107,7 @@ pub(crate) fn get(api: &mut Api<'_>, args: &ReadArgs, requeue: bool, reject: boo
     let target = api.object(&QUEUE, &args.queue.name)?.join(&["get"]);
     let request = json!({ "count": args.count, "ackmode": ackmode, "encoding": "auto" });
     let taken = api.post("get messages from", &target, &request)?;
-    messages::print(api, &taken, args)
+    messages::print(api, taken, args)
 }
 
 /// Returns up to `count` ready messages that died in the queue `name`, from the queues on its dead-letter route.
@@ -187,7 +187,7 @@ fn fetch_ready(api: &mut Api<'_>, name: &str, count: u16, truncate_bytes: Option
 fn dead_letter(message: &Value, source: &str, queue: &str) -> Option<Value> {
     let deaths = show::items(&message["properties"]["headers"]["x-death"]);
     let death = deaths.iter().find(|death| death["queue"] == source)?;
-    let mut letter = messages::to_json(message);
+    let mut letter = messages::to_json(message.clone());
     letter["queue"] = queue.into();
     letter["reason"] = death["reason"].as_str().map(|reason| reason.replace('_', "-")).into();
     letter["timestamp"] = death["time"].as_i64().map(|seconds| seconds.saturating_mul(1000)).into();

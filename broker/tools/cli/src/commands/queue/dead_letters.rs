@@ -177,8 +177,9 @@ fn show_revivable(args: &DeadLettersArgs, router: &mut Router, group: &ShareGrou
     if !output::is_json() {
         let revivable = pluralize(group.total(|queue| queue.revivable), "dead record");
         note(&format!(
-            "group {id} has no dead-letter topic; `{}` would revive {revivable}",
-            CommandLine::new("corelane redrive").option("--group", id).flags("--dead")
+            "group {id} has no dead-letter topic; `{}` would revive {revivable}, and `{}` one",
+            CommandLine::new("corelane redrive").option("--group", id).flags("--dead"),
+            CommandLine::new("corelane redrive").option("--queue", id).flags("--record ORIGIN")
         ));
     }
     Ok(())

@@ -19,6 +19,10 @@ pub(crate) fn run(args: &RedriveArgs) -> Result<(), CliError> {
     let (from, filter) = match resolve(cluster, name, &scope)? {
         Queue::Amqp(vhost) => return amqp::redrive::run(&RedriveArgs { vhost: Some(vhost), ..args.clone() }),
         Queue::Pop(_) => (Some(pop_dead_letter_topic(name)), None),
+        // A group that has a dead-letter topic now may have given up records before.
+        Queue::Share(_) if args.record.as_ref().is_some_and(|name| name.matches('/').count() == 2) => {
+            (None, None)
+        }
         Queue::Share(_) => {
             let settings = queue_settings::fetch(cluster, name)?;
             // Several groups can share a dead-letter topic.
@@ -35,15 +39,11 @@ pub(crate) fn run(args: &RedriveArgs) -> Result<(), CliError> {
         )));
     }
     if from.is_none()
-        && (args.to.is_some()
-            || args.rate.is_some()
-            || args.max.is_some()
-            || args.cursor.is_some()
-            || args.record.is_some())
+        && (args.to.is_some() || args.rate.is_some() || args.max.is_some() || args.cursor.is_some())
     {
         return Err(CliError::Usage(format!(
-            "group {name} has no dead-letter topic, so all its dead records are revived in place; omit --to, --rate, \
-             --max, --record and --cursor"
+            "the records that group {name} gave up without a dead-letter topic are revived in place; omit --to, --rate, \
+             --max and --cursor"
         )));
     }
     let (dead, group) = (from.is_none(), from.is_none().then(|| name.clone()));

@@ -11,11 +11,12 @@ use std::time::{Duration, Instant};
 use broker_client::cluster::IfMissing;
 use broker_client::dead_letter::{self, HEADER_PREFIX};
 use broker_client::error::CliError;
-use broker_client::partition_reader::is_out_of_range;
+use broker_client::output;
+use broker_client::partition_reader::{describe, is_out_of_range};
 use broker_client::position::{Position, format_time, partition_of};
 use broker_client::record_id::RecordId;
 use broker_client::router::Router;
-use broker_client::{fetch, output};
+use broker_command_line::CommandLine;
 use broker_operations::inventory::DescribeRecord;
 use broker_operations::to_json;
 use broker_transfer::args::SearchArgs;
@@ -23,9 +24,7 @@ use broker_transfer::search::found::{COLUMNS, FoundRecord};
 use broker_transfer::search::pager::Pager;
 use broker_transfer::search::{self, Ranges};
 use serde_json::{Value, json};
-use wire::kafka::describe_record::{
-    DeliveryState, DescribeRecordRequest, DescribeRecordResponse, DescribedDelivery, DescribedView,
-};
+use wire::kafka::describe_record::{DeliveryState, DescribedDelivery, DescribedView};
 use wire::kafka::query_records::{QueryRecordsRequest, QueryScope, RecordState};
 use wire::kafka::record::Record;
 
@@ -107,24 +106,6 @@ pub(super) fn print(router: &mut Router, named: &RecordId) -> Result<(), CliErro
         ])
     });
     printed.and(outcome)
-}
-
-fn describe(router: &mut Router, id: &RecordId) -> Result<DescribeRecordResponse, CliError> {
-    let request = DescribeRecordRequest {
-        topic: id.topic.as_str().into(),
-        partition_index: id.partition,
-        offset: id.offset,
-    };
-    router.retry(|router| {
-        let leader = fetch::leader_of(&*router.topic(&id.topic)?, id.partition);
-        let response = router.cluster.connection_to(leader)?.call_extension(&request)?;
-        CliError::check(
-            || format!("cannot describe {id}"),
-            response.error_code,
-            response.error_message.as_deref(),
-        )?;
-        Ok(response)
-    })
 }
 
 /// Returns the state of a record in the AMQP queues and MQTT rules that read its topic.
@@ -222,7 +203,12 @@ fn share_group_row(
             "dead-letter-waiting",
             format!("waits to be written to {}", target.unwrap_or("a dead-letter topic")),
         ),
-        DeliveryState::Dead => ("dead", "given up; `corelane redrive --dead` revives it".to_owned()),
+        DeliveryState::Dead => ("dead", {
+            let record = format!("{}/{}/{}", id.topic, id.partition, id.offset);
+            let command =
+                CommandLine::new("corelane redrive").option("--queue", group).option("--record", &record);
+            format!("given up; `{command}` revives it")
+        }),
         DeliveryState::FilteredOut => ("filtered-out", "does not match share.filter".to_owned()),
         DeliveryState::Finished => match target.map(|topic| find_dead_letter(id, group, topic, deadline)) {
             None | Some(Ok(DeadLetter::Absent)) => {
