@@ -96,6 +96,18 @@ impl Records {
         Ok(Self { header: batch.header, bytes, position: 0, index: 0, failed: false })
     }
 
+    /// Returns the uncompressed size of the records that have not been read yet.
+    #[must_use]
+    pub fn unread_bytes(&self) -> usize {
+        self.bytes.len() - self.position
+    }
+
+    /// Copies the unread records, so that the iterator no longer keeps the buffer of its batch allocated.
+    pub fn detach(&mut self) {
+        self.bytes = Bytes::copy_from_slice(&self.bytes[self.position..]);
+        self.position = 0;
+    }
+
     fn read(&mut self) -> Result<Record, RecordFault> {
         let rest = &self.bytes[self.position..];
         let mut source = SliceSource::new(rest);

@@ -10,7 +10,7 @@ use super::record_source::{SliceSource, put_varint, put_varlong, varint_len};
 pub type HeaderView<'a> = (&'a [u8], Option<&'a [u8]>);
 
 /// A record that borrows from the uncompressed records of its batch.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub struct RecordView<'a> {
     /// The offset in the log.
     pub offset: i64,

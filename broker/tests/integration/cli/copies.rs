@@ -155,3 +155,26 @@ fn check_beside_a_running_node_does_not_ask_to_stop_it() {
     assert!(output.status.success() && printed.contains("which can keep running"), "{printed}");
     assert!(!printed.contains("stop it"), "{printed}");
 }
+
+#[test]
+fn json_lines_keep_escapes_numbers_and_binary_data() {
+    let broker = Broker::spawn(&["cores=1"]);
+    let cli = broker.cli();
+    cli.ok("topic create t -p 1");
+    let input = [
+        r#"{"k\u0065y": "a\"\\\/", "value": "\"\n\u00e4\ud83d\ude00", "timestamp": 1, "headers": {"h\"": null}}"#,
+        r#"{"key": 9007199254740993, "value": "old", "value": {"a": "\""}, "timestamp": 2, "id": 0}"#,
+        r#"{"value_base64": "/w==", "timestamp": 3, "headers": [{"key": "a", "value_base64": "/w=="}, {"key": "a"}]}"#,
+    ];
+    cli.ok_with_input("produce t --json-lines", &input.join("\n"));
+    let expected = [
+        r#"0,"timestamp":1,"key":"a\"\\/","value":"\"\nä😀","headers":[{"key":"h\"","value":null}]}"#,
+        r#"1,"timestamp":2,"key":"9007199254740993","value":"{\"a\": \"\\\"\"}","headers":[]}"#,
+        concat!(
+            r#"2,"timestamp":3,"key":null,"value_base64":"/w==","#,
+            r#""headers":[{"key":"a","value_base64":"/w=="},{"key":"a","value":null}]}"#
+        ),
+    ];
+    let expected = expected.map(|rest| format!(r#"{{"topic":"t","partition":0,"offset":{rest}"#));
+    assert_eq!(cli.ok("consume t --exit --json").lines().collect::<Vec<_>>(), expected);
+}

@@ -114,11 +114,30 @@ impl FetchedBatch {
     }
 
     /// Decodes the batch's records, leaving out transaction markers.
-    pub fn records(&self) -> Result<impl Iterator<Item = Result<Record, CliError>> + use<>, CliError> {
-        let invalid = invalid_batch(self.partition);
-        let records = Records::new(&self.batch, BATCH_BYTES_MAX).map_err(invalid)?;
+    pub fn records(&self) -> Result<BatchRecords, CliError> {
+        let unread = Records::new(&self.batch, BATCH_BYTES_MAX).map_err(invalid_batch(self.partition))?;
         let is_control = self.batch.header.attributes.is_control();
-        Ok(records.take_while(move |_| !is_control).map(move |record| record.map_err(invalid)))
+        Ok(BatchRecords { partition: self.partition, unread, is_control })
+    }
+}
+
+/// An iterator over the records of a [`FetchedBatch`].
+pub struct BatchRecords {
+    /// The partition index.
+    pub partition: i32,
+    /// The records that have not been returned yet.
+    pub unread: Records,
+    is_control: bool,
+}
+
+impl Iterator for BatchRecords {
+    type Item = Result<Record, CliError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if self.is_control {
+            return None;
+        }
+        Some(self.unread.next()?.map_err(invalid_batch(self.partition)))
     }
 }
 

@@ -20,6 +20,7 @@ pub mod fetch;
 pub mod input;
 pub mod interrupt;
 pub mod json_record;
+mod json_text;
 pub mod membership;
 pub mod offsets;
 pub mod operation;

@@ -11,13 +11,12 @@ use std::io::IsTerminal as _;
 use broker_config::did_you_mean;
 use broker_filter::{FIELD_PREFIX, Filter, HEADER_PREFIX, ParseError, TERMS_MAX};
 use serde_json::value::RawValue;
-use wire::kafka::batch_rewriter::empty_batch;
 use wire::kafka::record::{Header, Record};
-use wire::kafka::record_batch::BatchHeader;
-use wire::kafka::record_view::{RecordHead, RecordView, write_record};
+use wire::kafka::record_view::RecordView;
 use wire::kafka::reserved_headers::TAG;
 
 use crate::error::CliError;
+use crate::json_text::{contents, for_each_member};
 use crate::output::{self, note};
 
 /// The number of records from which a [`NameCheck`] takes its suggestions.
@@ -53,15 +52,10 @@ pub fn parse_for_broker(text: &str) -> Result<Filter, CliError> {
 /// Returns whether `record` matches `filter`. The key, the value and further headers come from `contents`, if that is
 /// given.
 pub fn matches(filter: &Filter, record: &Record, contents: Option<&Record>) -> bool {
-    // A view cannot be constructed, but the fields of an empty one can be assigned.
-    let mut encoded = Vec::new();
-    write_record(&mut encoded, RecordHead::default(), None, None, std::iter::empty());
-    let batch = BatchHeader::parse(&empty_batch(record.offset, 0, -1)).ok();
-    let Some(mut view) = batch.and_then(|batch| RecordView::parse(&batch, &encoded).ok()) else {
-        return false;
-    };
+    let mut view = RecordView::default();
     let (Record { key, value, .. }, headers) = (contents.unwrap_or(record), all_headers(record, contents));
-    (view.timestamp, view.key, view.value) = (record.timestamp, key.as_deref(), value.as_deref());
+    (view.offset, view.timestamp) = (record.offset, record.timestamp);
+    (view.key, view.value) = (key.as_deref(), value.as_deref());
     // Strings with escape sequences are the only values that cannot be borrowed from the record.
     let unescaped = OnceCell::<Vec<OnceCell<Vec<u8>>>>::new();
     filter.matches_with(view, &|name| match look_up(name, &headers, value.as_deref())? {
@@ -189,21 +183,27 @@ fn look_up<'a>(name: &str, headers: &'a [Header], value: Option<&'a [u8]>) -> Op
     }
     let path = path?;
     let json = field(str::from_utf8(value?).ok()?, path)?;
-    Some(match json.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
-        Some(text) if text.contains('\\') => {
-            Found::Text(Cow::Owned(serde_json::from_str::<String>(json).ok()?.into_bytes()))
-        }
-        None if json == "null" => Found::Null,
-        text => Found::Text(Cow::Borrowed(text.unwrap_or(json).as_bytes())),
-    })
+    Some(contents(json).map_or(Found::Null, Found::Text))
 }
 
 /// Returns the JSON text at a path such as `items.0.sku`. The name of a member may itself contain dots.
 fn field<'a>(json: &'a str, path: &str) -> Option<&'a str> {
-    members(json).into_iter().find_map(|(name, value)| match path.strip_prefix(name.as_str())? {
-        "" => Some(value),
-        rest => field(value, rest.strip_prefix('.')?),
-    })
+    let nested = |(dot, _): (usize, &str)| field(member(json, &path[..dot])?, &path[dot + 1..]);
+    path.match_indices('.').find_map(nested).or_else(|| member(json, path))
+}
+
+/// Returns the JSON text of the last of the [`members`] with this name.
+fn member<'a>(json: &'a str, name: &str) -> Option<&'a str> {
+    if !json.trim_start().starts_with('{') {
+        return members(json).into_iter().find_map(|(index, value)| (index == name).then_some(value));
+    }
+    let mut found = None;
+    let parsed = for_each_member(json, |each, value| {
+        if each == name.as_bytes() {
+            found = Some(value);
+        }
+    });
+    parsed.ok().and(found)
 }
 
 /// Returns the members of an object, or the elements of an array with their indexes. Other text has none.

@@ -19,13 +19,16 @@ pub trait RecordDecoder: Send {
     /// Implements [`decoded`].
     fn decoded(&mut self, topic: &str, partition: i32, record: &Record) -> Result<Record, CliError>;
 
-    /// Implements [`annotate`].
-    fn annotate(
-        &mut self,
-        record: Value,
-        key_and_value: [Option<&[u8]>; 2],
-        find_header: &dyn Fn(&str) -> Option<Bytes>,
-    ) -> Value;
+    /// Returns what the JSON form of a record says about its key and its value, for each that names a schema.
+    fn annotations(&mut self, record: &Record) -> [Option<Annotation>; 2];
+}
+
+/// The outcome of decoding a key or value for the JSON form of its record.
+pub struct Annotation {
+    /// The decoded JSON text, unless decoding has failed.
+    pub text: Option<String>,
+    /// An object with the schema's `id` and `type`, or else with an `error`.
+    pub schema: Value,
 }
 
 /// Sets the decoder of this process. Only the first call has an effect.
@@ -44,15 +47,9 @@ pub fn decoded<'a>(topic: &str, partition: i32, record: &'a Record) -> Result<Co
     decoder.decoded(topic, partition, record).map(Cow::Owned)
 }
 
-/// Decodes the key and the value in the JSON form of a record. `value` becomes the decoded text, `value_base64` keeps
-/// the stored bytes, and `value_schema` has the schema's `id` and `type`, or else an `error`. The key is treated alike.
-pub fn annotate(
-    record: Value,
-    key_and_value: [Option<&[u8]>; 2],
-    find_header: impl Fn(&str) -> Option<Bytes>,
-) -> Value {
-    let Some(mut decoder) = decoder() else { return record };
-    decoder.annotate(record, key_and_value, &find_header)
+/// Returns the [`RecordDecoder::annotations`] of a record, or none without a decoder.
+pub(crate) fn annotations(record: &Record) -> [Option<Annotation>; 2] {
+    decoder().map_or([None, None], |mut decoder| decoder.annotations(record))
 }
 
 /// Returns the value of the record's last header with this name.

@@ -120,12 +120,12 @@ impl<'a> Program<'a> {
     /// Appends a record to the input. Returns `false` if it cannot be written as one line.
     fn push_input(&mut self, partition: i32, record: &Record) -> bool {
         if self.args.uses_json() {
-            let mut line = json_record::to_json(&self.args.from, partition, record);
+            let mut extra = Vec::from_iter(json_record::amqp_member(record));
             if self.args.persistent {
-                line["id"] = self.next_id.into();
+                extra.push(("id", self.next_id.into()));
                 self.next_id += 1;
             }
-            self.input.extend_from_slice(line.to_string().as_bytes());
+            json_record::write_line(&mut self.input, &self.args.from, partition, record, &extra);
         } else {
             let value = record.value.as_deref().unwrap_or_default();
             let line = value.strip_suffix(b"\n").unwrap_or(value);
@@ -133,8 +133,8 @@ impl<'a> Program<'a> {
                 return false;
             }
             self.input.extend_from_slice(line);
+            self.input.push(b'\n');
         }
-        self.input.push(b'\n');
         true
     }
 

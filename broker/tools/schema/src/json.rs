@@ -10,6 +10,9 @@ use crate::limits::{
     DECIMAL_BYTES_MAX, DECIMAL_SCALE_MAX, JSON_BYTES_BASE, JSON_BYTES_MAX, JSON_BYTES_PER_PAYLOAD_BYTE,
 };
 
+/// The room for field names in a new text, so that a small record needs only one allocation.
+const TEXT_BYTES_MIN: usize = 256;
+
 /// The JSON text of one payload. Every method fails once the text exceeds its limit.
 pub(crate) struct JsonWriter {
     text: Vec<u8>,
@@ -19,7 +22,7 @@ pub(crate) struct JsonWriter {
 impl JsonWriter {
     pub(crate) fn for_payload(payload: &[u8]) -> Self {
         let bytes_max = JSON_BYTES_MAX.min(JSON_BYTES_BASE + payload.len() * JSON_BYTES_PER_PAYLOAD_BYTE);
-        Self { text: Vec::new(), bytes_max }
+        Self { text: Vec::with_capacity(bytes_max.min(2 * payload.len() + TEXT_BYTES_MIN)), bytes_max }
     }
 
     /// Starts an object or an array.

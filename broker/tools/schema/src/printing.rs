@@ -7,15 +7,13 @@
 use std::path::Path;
 use std::time::Duration;
 
-use base64::prelude::{BASE64_STANDARD, Engine as _};
 use broker_client::args::SchemaArgs;
 use broker_client::error::CliError;
 use broker_client::output::note;
 use broker_client::retry::RetryState;
-use broker_client::schemas::{self, RecordDecoder, last_header};
+use broker_client::schemas::{self, Annotation, RecordDecoder, last_header};
 use broker_security::auth::schema_registry::RegistryAccess;
-use bytes::Bytes;
-use serde_json::{Value, json};
+use serde_json::json;
 use wire::kafka::record::Record;
 use wire_tls::https;
 
@@ -82,28 +80,20 @@ impl RecordDecoder for Decoding {
         Ok(shown)
     }
 
-    fn annotate(
-        &mut self,
-        mut record: Value,
-        key_and_value: [Option<&[u8]>; 2],
-        find_header: &dyn Fn(&str) -> Option<Bytes>,
-    ) -> Value {
-        for ((part, header), bytes) in PARTS.into_iter().zip(key_and_value) {
-            let schema = match self.decode(bytes, find_header(header).as_deref()) {
-                None => continue,
-                Some(Err(error)) => json!({ "error": error.to_string() }),
-                Some(Ok(Decoded { id, format, json })) => {
-                    record[part] = json.into();
-                    match id {
+    fn annotations(&mut self, record: &Record) -> [Option<Annotation>; 2] {
+        let [(_, key_header), (_, value_header)] = PARTS;
+        [(&record.key, key_header), (&record.value, value_header)].map(|(bytes, header)| {
+            Some(match self.decode(bytes.as_deref(), last_header(record, header).as_deref())? {
+                Err(error) => Annotation { text: None, schema: json!({ "error": error.to_string() }) },
+                Ok(Decoded { id, format, json }) => {
+                    let schema = match id {
                         SchemaId::Number(id) => json!({ "id": id, "type": format }),
                         SchemaId::Guid(_) => json!({ "id": id.to_string(), "type": format }),
-                    }
+                    };
+                    Annotation { text: Some(json), schema }
                 }
-            };
-            record[format!("{part}_base64")] = BASE64_STANDARD.encode(bytes.unwrap_or_default()).into();
-            record[format!("{part}_schema")] = schema;
-        }
-        record
+            })
+        })
     }
 }
 

@@ -9,7 +9,7 @@ mod share_member;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::io::Write;
+use std::io::{BufWriter, Write};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -39,6 +39,8 @@ const ONLY_REPLICA_TIMEOUT: Duration = Duration::from_secs(3);
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long the command reads before it reports the names in `--filter` that no record has had.
 const NAME_CHECK_TIME: Duration = Duration::from_secs(2);
+/// The size of the writes to standard output, which is that of a pipe.
+const OUTPUT_BUFFER_BYTES: usize = 64 << 10;
 
 /// Runs `corelane consume`.
 pub fn run(args: &ConsumeArgs) -> Result<(), CliError> {
@@ -167,9 +169,11 @@ impl Printer {
         self.remaining.get() == Some(0)
     }
 
-    /// Prints a partition's records starting at offset `from`, and returns the next offset to fetch.
+    /// Prints a partition's records starting at offset `from`, and returns the next offset to fetch. The output is
+    /// flushed by then, so a group may commit that offset.
     fn print(&mut self, from: i64, data: PartitionData) -> Result<i64, CliError> {
-        let mut out = std::io::stdout().lock();
+        let mut out = BufWriter::with_capacity(OUTPUT_BUFFER_BYTES, std::io::stdout().lock());
+        let mut line = Vec::new();
         let (partition, mut next) = (data.partition_index, from);
         for batch in fetch::batches(data) {
             let batch = batch?;
@@ -196,7 +200,10 @@ impl Printer {
                     continue;
                 }
                 if output::is_json() {
-                    writeln!(out, "{}", json_record::to_json(&self.topic, partition, &record))?;
+                    let amqp = json_record::amqp_member(&record);
+                    line.clear();
+                    json_record::write_line(&mut line, &self.topic, partition, &record, amqp.as_slice());
+                    out.write_all(&line)?;
                 } else {
                     self.format.print(&mut out, &self.topic, partition, &shown, None)?;
                 }

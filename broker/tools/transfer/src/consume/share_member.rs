@@ -287,9 +287,10 @@ impl Member<'_> {
                 }
                 let shown = schemas::decoded(topic, partition, &record)?;
                 if output::is_json() {
-                    let mut line = json_record::to_json(topic, partition, &record);
-                    line["delivery_count"] = deliveries.into();
-                    writeln!(out, "{line}")?;
+                    let (mut line, mut extra) = (Vec::new(), vec![("delivery_count", deliveries.into())]);
+                    extra.extend(json_record::amqp_member(&record));
+                    json_record::write_line(&mut line, topic, partition, &record, &extra);
+                    out.write_all(&line)?;
                 } else {
                     self.format.print(&mut out, topic, partition, &shown, Some(deliveries))?;
                 }
