@@ -50,6 +50,7 @@ pub(crate) struct Client {
 pub(crate) struct Topic {
     pub(crate) name: Str,
     pub(crate) id: Uuid,
+    pub(crate) is_view: bool,
     /// The address of each partition's leader, if it has one. There is at least one partition.
     pub(crate) leaders: BTreeMap<i32, Option<Rc<str>>>,
 }
@@ -191,7 +192,7 @@ impl Client {
         let mut address =
             |id| shared.entry(id).or_insert_with(|| advertised.address(id).map(Rc::from)).clone();
         let leaders = topic.partitions.iter().map(|each| (each.partition_index, address(each.leader_id)));
-        Ok(Topic { name: name.into(), id: topic.topic_id, leaders: leaders.collect() })
+        Ok(Topic { name: name.into(), id: topic.topic_id, is_view: topic.is_view, leaders: leaders.collect() })
     }
 
     /// Updates the leaders of a topic. After a transient failure, it keeps the old ones.
@@ -208,7 +209,9 @@ impl Client {
         let topics =
             name.map(|name| vec![MetadataRequestTopic { name: Some(name.into()), ..Default::default() }]);
         let allow_auto_topic_creation = missing == IfMissing::Create;
-        self.call_any(&MetadataRequest { topics, allow_auto_topic_creation, ..Default::default() }).await
+        let mark_views = name.is_some();
+        let request = MetadataRequest { topics, allow_auto_topic_creation, mark_views, ..Default::default() };
+        self.call_any(&request).await
     }
 
     /// Returns the offset of each partition for a `ListOffsets` timestamp.

@@ -3,6 +3,8 @@
 //! A poll fetches from all leaders at once, in rounds. The first round does not wait. A later one ends as soon as one
 //! leader has records. The other fetches then finish in the background, because canceling one would close its
 //! connection. A round waits no longer than the poll has lasted, so such fetches do not pile up behind a busy consumer.
+//!
+//! The first round fetches about as much as `limit` small records take, and each later one more.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,12 +29,18 @@ use crate::error::{HttpError, check_partition};
 use crate::limits::{CURSOR_PARTITIONS_MAX, PAGE_BYTES, POLL_TIMEOUT_MAX, RECORDS_MAX};
 use crate::page::Page;
 use crate::query::{Format, Query, check_name};
+use crate::remainder::{NextPage, Remainder};
 use crate::response::{self, Response, set_header};
 use crate::{Proxy, groups};
 
 const PARAMETERS: [&str; 8] =
     ["from", "offset", "cursor", "group", "timeout", "limit", "format", "isolation"];
 const DEFAULT_LIMIT: usize = 1000;
+/// The size of the first round's fetches for each record of the page.
+const FETCH_BYTES_PER_RECORD: usize = 256;
+const FETCH_BYTES_MIN: usize = 16 << 10;
+/// The factor by which the fetches grow with each round, up to [`PAGE_BYTES`].
+const FETCH_GROWTH: usize = 4;
 const ROUND_WAIT_MIN: Duration = Duration::from_millis(20);
 /// The longest wait of one round, and therefore the time in which a poll notices a shutdown.
 const ROUND_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -87,7 +95,15 @@ pub(crate) async fn handle(
     .await?;
     let read_committed = start.read_committed;
     let mut poll = Poll { client, topic, read_committed, cursor, ends: BTreeMap::new(), skipped: 0, page };
-    poll.run(proxy, timeout.unwrap_or_default()).await?;
+    if let Some(remainder) = proxy.remainders.take(&poll.next_page()) {
+        poll.resume(remainder).await;
+    }
+    if !poll.page.is_full() {
+        poll.run(proxy, timeout.unwrap_or_default()).await?;
+    }
+    if let Some(batch) = poll.page.unread.take().filter(|_| !poll.topic.is_view && poll.lag().is_some()) {
+        Remainder { batch, ends: poll.ends.clone() }.keep(&proxy.remainders, poll.next_page());
+    }
     proxy.metrics.consumed.inc_by(poll.page.record_count as u64);
     Ok(poll.into_response())
 }
@@ -169,10 +185,46 @@ impl<'a> Start<'a> {
 }
 
 impl Poll<'_> {
+    fn next_page(&self) -> NextPage {
+        let (caller, cursor) = (self.client.caller.clone(), self.cursor.clone());
+        NextPage { caller, topic: self.topic.id, read_committed: self.read_committed, cursor }
+    }
+
+    /// Adds the records of a remainder, if the leaders confirm that they would return them. Fetching at the former end
+    /// offsets checks the caller's permission and reports the log start offsets, but returns only new records.
+    ///
+    /// A failure is left for an ordinary round to repeat and to report.
+    async fn resume(&mut self, Remainder { batch, ends }: Remainder) {
+        let mut confirmed = BTreeMap::new();
+        for fetch in self.start_fetches(&ends, Duration::ZERO, 1) {
+            let Ok(Ok(response)) = fetch.await else { return };
+            for data in response.responses.iter().flat_map(|topic| &topic.partitions) {
+                let position = self.cursor.get(&data.partition_index);
+                if data.error_code == 0 && position.is_some_and(|position| *position >= data.log_start_offset) {
+                    confirmed.insert(data.partition_index, end_offset(data, self.read_committed));
+                }
+            }
+        }
+        if confirmed.len() == self.cursor.len()
+            && let Some(position) = self.cursor.get_mut(&batch.records.partition)
+        {
+            self.ends = confirmed;
+            let _ = self.page.add_batch(&self.topic.name, batch, position);
+        }
+    }
+
     async fn run(&mut self, proxy: &Proxy, timeout: Duration) -> Result<(), HttpError> {
         let (start, mut wait, mut backoff) = (Instant::now(), Duration::ZERO, Backoff::default());
+        let mut bytes = (self.page.records_max * FETCH_BYTES_PER_RECORD).clamp(FETCH_BYTES_MIN, PAGE_BYTES);
         loop {
-            let outcome = self.fetch_round(wait).await;
+            let before = self.cursor.clone();
+            let outcome = self.fetch_round(wait, bytes).await;
+            let may_be_cut = bytes < PAGE_BYTES && self.cursor != before && self.lag().is_some_and(|lag| lag > 0);
+            bytes = PAGE_BYTES.min(bytes * FETCH_GROWTH);
+            if may_be_cut && outcome.is_ok() && !self.page.is_full() {
+                wait = Duration::ZERO;
+                continue;
+            }
             // A failed partition does not hold back the records of the others. Its position stays unchanged.
             if self.page.record_count > 0 {
                 return Ok(());
@@ -193,9 +245,9 @@ impl Poll<'_> {
         }
     }
 
-    /// Fetches from every leader, and returns the first error.
-    async fn fetch_round(&mut self, wait: Duration) -> Result<(), HttpError> {
-        let (mut fetches, mut outcome) = (self.start_fetches(wait), Ok(()));
+    /// Fetches about `bytes` in total from all leaders, and returns the first error.
+    async fn fetch_round(&mut self, wait: Duration, bytes: usize) -> Result<(), HttpError> {
+        let (mut fetches, mut outcome) = (self.start_fetches(&self.cursor, wait, bytes), Ok(()));
         while !fetches.is_empty() && (wait.is_zero() || self.page.record_count == 0) {
             // Without a wait, the order is fixed, so that the fastest leader does not fill every page.
             let candidates = if wait.is_zero() { 1 } else { fetches.len() };
@@ -213,13 +265,13 @@ impl Poll<'_> {
         outcome
     }
 
-    fn start_fetches(&self, wait: Duration) -> Vec<JoinHandle<Result<FetchResponse, HttpError>>> {
-        let by_leader = self.topic.by_leader(rotated(self.cursor.keys().copied()).into_iter());
-        let max_bytes = (PAGE_BYTES / by_leader.len()) as i32;
+    fn start_fetches(&self, offsets: &Cursor, wait: Duration, bytes: usize) -> Vec<JoinHandle<Result<FetchResponse, HttpError>>> {
+        let by_leader = self.topic.by_leader(rotated(offsets.keys().copied()).into_iter());
+        let max_bytes = bytes.div_ceil(by_leader.len()) as i32;
         let fetches = by_leader.into_iter().map(|(leader, led)| {
             let fetch = Fetch {
                 topic: &self.topic.name,
-                positions: led.into_iter().map(|partition| (partition, self.cursor[&partition])).collect(),
+                positions: led.into_iter().map(|partition| (partition, offsets[&partition])).collect(),
                 wait,
                 partition_bytes: PARTITION_BYTES,
                 read_committed: self.read_committed,
@@ -244,8 +296,7 @@ impl Poll<'_> {
             self.client.list_offsets(&self.topic, &[partition], EARLIEST, false).await?[&partition]
         } else {
             check_partition(partition, data.error_code, None)?;
-            let end = if self.read_committed { data.last_stable_offset } else { data.high_watermark };
-            self.ends.insert(partition, end);
+            self.ends.insert(partition, end_offset(&data, self.read_committed));
             // A memory topic that has lost its records continues after them without an error.
             data.log_start_offset
         };
@@ -282,4 +333,8 @@ impl Poll<'_> {
         }
         response
     }
+}
+
+fn end_offset(data: &PartitionData, read_committed: bool) -> i64 {
+    if read_committed { data.last_stable_offset } else { data.high_watermark }
 }

@@ -27,6 +27,7 @@ mod page;
 mod pool;
 mod produce;
 mod query;
+mod remainder;
 mod response;
 mod routes;
 mod server;
@@ -55,6 +56,7 @@ struct Proxy {
     policy: access::Policy,
     brokers: Rc<client::Brokers>,
     producers: produce::Producers,
+    remainders: remainder::Remainders,
     metrics: metrics::Metrics,
     /// Becomes true on SIGTERM or Ctrl-C.
     stopping: watch::Receiver<bool>,
@@ -66,6 +68,7 @@ impl Proxy {
             policy,
             brokers: Rc::new(brokers),
             producers: produce::Producers::default(),
+            remainders: remainder::Remainders::default(),
             metrics: metrics::Metrics::default(),
             stopping,
         }

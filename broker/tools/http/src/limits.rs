@@ -1,5 +1,6 @@
 //! The limits of the HTTP proxy. `docs/reference/http.md` lists the ones that clients can meet.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 /// The maximum number of HTTP connections. Further ones wait in the listen backlog.
@@ -37,6 +38,10 @@ pub(crate) const CURSOR_PARTITIONS_MAX: usize = 2000;
 pub(crate) const NAME_BYTES_MAX: usize = 1024;
 /// The maximum number of idle broker connections, and separately of idle producers.
 pub(crate) const POOLED_MAX: usize = 1024;
+/// The maximum number of partly read batches that are kept for the next page.
+pub(crate) const REMAINDERS_MAX: usize = 64;
+/// The sizes at which the unread part of a batch is kept. A smaller one is cheap to fetch again.
+pub(crate) const REMAINDER_BYTES: RangeInclusive<usize> = (16 << 10)..=(1 << 20);
 /// The maximum number of threads for password hashing and DNS lookups.
 pub(crate) const BLOCKING_THREADS_MAX: usize = 4;
 
@@ -61,5 +66,7 @@ pub(crate) const THROTTLE_MAX: Duration = Duration::from_secs(60);
 pub(crate) const LOGIN_LIFETIME: Duration = Duration::from_secs(60);
 /// How long an idle producer is kept. The brokers keep its state for at least 15 minutes.
 pub(crate) const PRODUCER_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long the unread part of a batch is used after it was first kept.
+pub(crate) const REMAINDER_LIFETIME: Duration = Duration::from_secs(10);
 /// How long requests in progress have to finish after SIGTERM.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);

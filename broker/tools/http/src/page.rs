@@ -1,10 +1,6 @@
 //! The body of a consume response.
 
-use std::io::{self, Write as _};
-
-use base64::prelude::{BASE64_STANDARD, Engine as _};
-use broker_client::error::CliError;
-use broker_client::fetch;
+use broker_client::{fetch, json_record};
 use hyper::StatusCode;
 use wire::kafka::fetch::PartitionData;
 use wire::kafka::record::Record;
@@ -13,6 +9,7 @@ use crate::error::HttpError;
 use crate::limits::{PAGE_BYTES, RECORD_BYTES_MAX};
 use crate::memory::Reservation;
 use crate::query::Format;
+use crate::remainder::OpenBatch;
 use crate::response::{self, Response};
 
 /// The size of the JSON form of an empty header.
@@ -21,8 +18,10 @@ const HEADER_OVERHEAD_BYTES: usize = 24;
 /// The records that a response returns.
 pub(crate) struct Page {
     format: Format,
-    records_max: usize,
+    pub(crate) records_max: usize,
     pub(crate) record_count: usize,
+    /// The batch in the middle of which the page became full.
+    pub(crate) unread: Option<OpenBatch>,
     body: Vec<u8>,
     reservation: Reservation,
 }
@@ -30,7 +29,8 @@ pub(crate) struct Page {
 impl Page {
     pub(crate) fn new(format: Format, records_max: usize) -> Self {
         let records_max = if format == Format::Raw { 1 } else { records_max };
-        Self { format, records_max, record_count: 0, body: Vec::new(), reservation: Reservation::default() }
+        let reservation = Reservation::default();
+        Self { format, records_max, record_count: 0, unread: None, body: Vec::new(), reservation }
     }
 
     /// Adds the fetched records from `position` on until the page is full. Even after an error, `position` has moved
@@ -41,24 +41,39 @@ impl Page {
         data: PartitionData,
         position: &mut i64,
     ) -> Result<(), HttpError> {
-        let partition = data.partition_index;
-        for batch in fetch::batches(data) {
-            if self.is_full() {
-                break;
+        let mut batches = fetch::batches(data);
+        while !self.is_full()
+            && let Some(batch) = batches.next().transpose()?
+        {
+            let next_offset = batch.next_offset();
+            if batch.is_aborted {
+                *position = next_offset.max(*position);
+            } else {
+                let records = batch.records()?;
+                self.add_batch(topic, OpenBatch { records, next_offset, expires_at: None }, position)?;
             }
-            let batch = batch?;
-            for record in batch.records()?.take_while(|_| !batch.is_aborted) {
-                let record = record?;
-                if self.is_full() {
-                    return Ok(());
-                }
-                if record.offset >= *position {
-                    self.push(topic, partition, &record)?;
-                    *position = record.offset.saturating_add(1);
-                }
-            }
-            *position = batch.next_offset().max(*position);
         }
+        Ok(())
+    }
+
+    /// Like [`Self::fill`], for one batch.
+    pub(crate) fn add_batch(
+        &mut self,
+        topic: &str,
+        mut batch: OpenBatch,
+        position: &mut i64,
+    ) -> Result<(), HttpError> {
+        while !self.is_full() || batch.records.unread.unread_bytes() == 0 {
+            let Some(record) = batch.records.next().transpose()? else {
+                *position = batch.next_offset.max(*position);
+                return Ok(());
+            };
+            if record.offset >= *position {
+                self.push(topic, batch.records.partition, &record)?;
+                *position = record.offset.saturating_add(1);
+            }
+        }
+        self.unread = Some(batch);
         Ok(())
     }
 
@@ -72,7 +87,7 @@ impl Page {
         response::new(status, content_type, self.body)
     }
 
-    fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.record_count >= self.records_max || self.body.len() >= PAGE_BYTES
     }
 
@@ -86,11 +101,11 @@ impl Page {
         }
         let start = self.body.len();
         if self.format == Format::Json {
-            write_json(&mut self.body, topic, partition, record).map_err(CliError::Io)?;
+            json_record::write_line(&mut self.body, topic, partition, record, &[]);
         } else {
             self.body.extend_from_slice(record.value.as_deref().unwrap_or_default());
         }
-        if self.format != Format::Raw {
+        if self.format == Format::Lines {
             self.body.push(b'\n');
         }
         if let Err(error) = self.reservation.resize(self.body.len()) {
@@ -108,29 +123,4 @@ fn size_bytes(record: &Record) -> usize {
     let headers =
         record.headers.iter().map(|header| HEADER_OVERHEAD_BYTES + header.key.len() + length(&header.value));
     length(&record.key) + length(&record.value) + headers.sum::<usize>()
-}
-
-/// Writes the object of `json_record::to_json` except `amqp`, without building a tree many times the record's size.
-fn write_json(out: &mut Vec<u8>, topic: &str, partition: i32, record: &Record) -> io::Result<()> {
-    out.write_all(br#"{"topic":"#)?;
-    serde_json::to_writer(&mut *out, topic)?;
-    write!(out, r#","partition":{partition},"offset":{},"timestamp":{}"#, record.offset, record.timestamp)?;
-    write_bytes(out, "key", record.key.as_deref())?;
-    write_bytes(out, "value", record.value.as_deref())?;
-    out.write_all(br#","headers":["#)?;
-    for (index, header) in record.headers.iter().enumerate() {
-        write!(out, r#"{}{{"key":"#, if index == 0 { "" } else { "," })?;
-        serde_json::to_writer(&mut *out, &String::from_utf8_lossy(&header.key))?;
-        write_bytes(out, "value", header.value.as_deref())?;
-        out.push(b'}');
-    }
-    out.write_all(b"]}")
-}
-
-fn write_bytes(out: &mut Vec<u8>, name: &str, bytes: Option<&[u8]>) -> io::Result<()> {
-    let Ok(text) = bytes.map(str::from_utf8).transpose() else {
-        return write!(out, r#","{name}_base64":"{}""#, BASE64_STANDARD.encode(bytes.unwrap_or_default()));
-    };
-    write!(out, r#","{name}":"#)?;
-    Ok(serde_json::to_writer(out, &text)?)
 }

@@ -7,16 +7,16 @@ use tokio::time::Instant;
 
 use crate::limits::POOLED_MAX;
 
-/// Idle values with their keys and expiry times, from the least to the most recently used.
-pub(crate) struct Pool<K, V>(RefCell<VecDeque<(K, V, Instant)>>);
+/// Up to `MAX` idle values with their keys and expiry times, from the least to the most recently used.
+pub(crate) struct Pool<K, V, const MAX: usize = POOLED_MAX>(RefCell<VecDeque<(K, V, Instant)>>);
 
-impl<K, V> Default for Pool<K, V> {
+impl<K, V, const MAX: usize> Default for Pool<K, V, MAX> {
     fn default() -> Self {
         Self(RefCell::default())
     }
 }
 
-impl<K: PartialEq, V> Pool<K, V> {
+impl<K: PartialEq, V, const MAX: usize> Pool<K, V, MAX> {
     /// Removes and returns the most recently used value for `wanted` that has not expired.
     pub(crate) fn take(&self, wanted: &K) -> Option<V> {
         let (mut idle, now) = (self.0.borrow_mut(), Instant::now());
@@ -27,7 +27,7 @@ impl<K: PartialEq, V> Pool<K, V> {
     /// Adds a value, and drops the least recently used one if the pool is full.
     pub(crate) fn put(&self, key: K, value: V, expires_at: Instant) {
         let mut idle = self.0.borrow_mut();
-        if idle.len() >= POOLED_MAX {
+        if idle.len() >= MAX {
             idle.pop_front();
         }
         idle.push_back((key, value, expires_at));
