@@ -21,7 +21,7 @@ use crate::limits::BUFFER_ALIGNMENT;
 pub use crate::new_files::{NewFile, create_files};
 use crate::pinned_dir::system_path;
 pub use crate::pinned_dir::{MountPolicy, PinnedDir, pin_dir};
-pub use crate::syncfs::{can_sync_file_system, sync_file_system};
+pub use crate::syncfs::{can_sync_file_system, sync_file_system, sync_file_system_blocking};
 use crate::sys::{self, completion_result};
 use crate::{File, OpenOptions};
 

@@ -7,6 +7,7 @@
 //! for one file says nothing about another. A second call is cheap, because little is left to write.
 
 use std::io;
+use std::os::fd::{AsRawFd as _, RawFd};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -44,12 +45,18 @@ pub async fn sync_file_system(handle: &File) -> io::Result<()> {
         return sys::completion_result(operation.await.result).map(drop);
     }
     let file = Arc::clone(file);
-    let sync = move || {
-        // SAFETY: No pointers are passed, and the closure keeps the file open.
-        let code = unsafe { libc::syncfs(file.raw()) };
-        sys::check(code.into()).map(drop)
-    };
-    for_current_disk(&THREADS).call(sync).await
+    for_current_disk(&THREADS).call(move || syncfs(file.raw())).await
+}
+
+/// Like [`sync_file_system`], for a thread that may block.
+pub fn sync_file_system_blocking(handle: &std::fs::File) -> io::Result<()> {
+    syncfs(handle.as_raw_fd())
+}
+
+fn syncfs(descriptor: RawFd) -> io::Result<()> {
+    // SAFETY: No pointers are passed.
+    let code = unsafe { libc::syncfs(descriptor) };
+    sys::check(code.into()).map(drop)
 }
 
 /// Returns `true` if [`sync_file_system`] followed by one `fdatasync` makes all writes on the file system of

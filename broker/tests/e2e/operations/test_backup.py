@@ -128,6 +128,18 @@ class Backups(BrokerTestCase):
         )
         self.assertTrue(code != 0 and "format" in output, output)
 
+    def test_many_small_files_are_restored(self):
+        node, restored, keys = self.start_node(SMALL), WORK / "restored", [f"{key}" for key in range(300)]
+        cli_json_lines(node, "topic create t -p 80")
+        cli_json_lines(node, "produce t -K :", "\n".join(f"{key}:{key}" for key in keys))
+        self.assertEqual(run_cli("backup", "create", "many", "--data", node.broker.data)[0], 0)
+        self.assertEqual(run_cli("backup", "restore", "many", "--data", restored)[0], 0)
+        node.broker.stop()
+        shutil.rmtree(node.broker.data)
+        restored.rename(node.broker.data)
+        node.broker.start()
+        self.assertCountEqual(node.cli("consume", "t", "--exit").split(), keys)
+
     def test_backup_of_a_corrupt_data_directory_fails(self):
         node = self.start_node(SMALL)
         cli_json_lines(node, "produce needle", "a")

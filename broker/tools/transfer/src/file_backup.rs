@@ -27,25 +27,36 @@ use std::os::unix::fs::{
     DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, lchown,
 };
 use std::os::unix::net::UnixStream;
+use std::panic::resume_unwind;
 use std::path::{Component, Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread;
 
 use broker_client::error::CliError;
 use broker_client::output::{format_size, note};
 use broker_client::progress;
 use broker_controller::backup_socket::{current_uid, socket_address};
 use broker_controller::metadata_log::{LogItem, MetadataLog};
+use reactor::fs::{can_sync_file_system, sync_file_system_blocking};
 use reactor::process::{O_DIRECT, peer_uid, raise_descriptor_limit};
 use serde_json::Value;
+use storage::limits::SHARED_SYNC_FILES_MIN;
 
 const FILES: &str = "files";
 const MANIFEST: &str = "manifest";
 const FORMAT: &str = "format";
 const BLOCK: usize = 4096;
 const CHUNK_BYTES: usize = 1 << 20;
+/// Number of threads that copy the files of up to [`CHUNK_BYTES`], whose reads mostly wait for the device. Larger files
+/// are copied one at a time, to leave bandwidth to the broker.
+const SMALL_FILE_THREADS: usize = 4;
 /// Number of file descriptors that are not used for holding segments open.
 const RESERVED_DESCRIPTORS: u64 = 32;
 /// Maximum number of attempts to get two identical consecutive reads of the metadata files.
 const METADATA_READS_MAX: usize = 1_000;
+
+/// The progress of this command.
+static READ_BYTES: AtomicU64 = AtomicU64::new(0);
 
 /// One manifest line, describing one file.
 #[derive(PartialEq, Eq)]
@@ -73,11 +84,13 @@ struct Owner {
 struct Copier {
     /// Destination directory, or `None` when only verifying.
     destination: Option<PathBuf>,
+    /// The destination, if its whole file system can be synced. It is opened before the first write, so that such a
+    /// sync reports every failed one.
+    file_system: Option<File>,
     /// If set, every source file must be owned by this user ID.
     required_owner: Option<u32>,
     buffer: Vec<u8>,
     entries: Vec<ManifestEntry>,
-    bytes: u64,
 }
 
 /// Backs up the running broker whose first data directory is `data`, and returns the copied files.
@@ -230,7 +243,11 @@ fn copy_all(data: &Path, mut broker: &UnixStream, copier: &mut Copier) -> Result
     let remaining_bytes =
         segments.iter().map(|(_, source)| source.bytes).chain(to_pad.iter().map(|(_, bytes)| *bytes));
     check_free_space(&dirs, remaining_bytes.sum(), reply["reserve_bytes"].as_u64().unwrap_or(0))?;
-    for (name, source) in segments {
+    let (small, large): (Vec<_>, Vec<_>) =
+        segments.into_iter().partition(|(_, source)| source.bytes <= CHUNK_BYTES as u64);
+    copier.concurrently(&small, &|copier, (name, source)| copier.copy(source, name.clone()))?;
+    drop(small);
+    for (name, source) in large {
         copier.copy(&source, name)?;
     }
     for (name, bytes) in metadata.into_iter().chain(small_files) {
@@ -400,16 +417,21 @@ fn restore_dir(backup: &Path, entries: &[&ManifestEntry], data: Option<&Path>) -
                 .to_owned(),
         ));
     }
-    for entry in entries {
-        if Some(entry) == entries.last() {
-            copier.make_durable()?;
-        }
+    let restore_file = |copier: &mut Copier, entry: &&ManifestEntry| {
         let path = backup.join(FILES).join(&entry.name);
         copier.copy_from(&path, split_disk(&entry.name).1.to_path_buf())?;
         if copier.entries.last().map(|copy| (copy.crc, copy.bytes)) != Some((entry.crc, entry.bytes)) {
             return Err(corrupt(&path));
         }
-    }
+        Ok(())
+    };
+    let Some((format, others)) = entries.split_last() else { return Ok(()) };
+    let (small, large): (Vec<&ManifestEntry>, Vec<_>) =
+        others.iter().copied().partition(|entry| entry.bytes <= CHUNK_BYTES as u64);
+    copier.concurrently(&small, &restore_file)?;
+    large.iter().try_for_each(|entry| restore_file(&mut copier, entry))?;
+    copier.make_durable()?;
+    restore_file(&mut copier, format)?;
     for name in copier.paths() {
         // This fails for non-root users, who do not need it.
         let _ = lchown(name, owner.as_ref().map(|of| of.user), owner.as_ref().map(|owner| owner.group));
@@ -494,12 +516,13 @@ impl Drop for Owner {
 impl Copier {
     fn new(destination: Option<PathBuf>, user: u32) -> Self {
         let is_root = current_uid().unwrap_or(0) == 0;
+        let syncable = destination.as_deref().filter(|dir| can_sync_file_system(dir).unwrap_or(false));
         Self {
+            file_system: syncable.and_then(|dir| File::open(dir).ok()),
             destination,
             required_owner: (is_root && user != 0).then_some(user),
             buffer: vec![0; CHUNK_BYTES + BLOCK],
             entries: Vec::new(),
-            bytes: 0,
         }
     }
 
@@ -524,6 +547,28 @@ impl Copier {
             ))),
             _ => Ok(Source { bytes: metadata.len(), file }),
         }
+    }
+
+    /// Calls `copy` for each of `files` on several threads, and adds their entries in order.
+    fn concurrently<T: Sync>(
+        &mut self,
+        files: &[T],
+        copy: &(impl Fn(&mut Self, &T) -> Result<(), CliError> + Sync),
+    ) -> Result<(), CliError> {
+        let copy_share = |share: &[T]| {
+            let mut copier = Self::new(self.destination.clone(), self.required_owner.unwrap_or(0));
+            share.iter().try_for_each(|file| copy(&mut copier, file)).map(|()| copier.entries)
+        };
+        let copied = thread::scope(|scope| {
+            let shares = files.chunks(files.len().div_ceil(SMALL_FILE_THREADS).max(1));
+            let threads: Vec<_> = shares.map(|share| scope.spawn(move || copy_share(share))).collect();
+            let joined = threads.into_iter().map(thread::ScopedJoinHandle::join);
+            joined.map(|outcome| outcome.unwrap_or_else(|panic| resume_unwind(panic))).collect::<Vec<_>>()
+        });
+        for entries in copied {
+            self.entries.extend(entries?);
+        }
+        Ok(())
     }
 
     fn copy_from(&mut self, path: &Path, name: PathBuf) -> Result<(), CliError> {
@@ -581,8 +626,8 @@ impl Copier {
         copy.map_or(Ok(()), |mut copy| copy.write_all(bytes)).map_err(CliError::for_file(&entry.name))?;
         entry.crc = wire::checksum::crc32c_append(entry.crc, bytes);
         entry.bytes += bytes.len() as u64;
-        self.bytes += bytes.len() as u64;
-        progress::set_status(format!("{} read", format_size(self.bytes as i64)));
+        let total = READ_BYTES.fetch_add(bytes.len() as u64, Ordering::Relaxed) + bytes.len() as u64;
+        progress::set_status(format!("{} read", format_size(total as i64)));
         Ok(())
     }
 
@@ -592,8 +637,17 @@ impl Copier {
         paths.into_iter().rev().filter_map(|name| Some(self.destination.as_ref()?.join(name)))
     }
 
+    /// Syncs every written path. For many files, one sync of the file system replaces a device flush for each.
     fn make_durable(&self) -> Result<(), CliError> {
         progress::set_status("syncing to disk".to_owned());
+        // A failure may concern another program's file. The individual syncs then tell.
+        if let (Some(file_system), Some(destination)) = (&self.file_system, &self.destination)
+            && self.entries.len() >= SHARED_SYNC_FILES_MIN
+            && sync_file_system_blocking(file_system).is_ok()
+        {
+            // XFS may not have flushed the device's cache, which the sync of any file does.
+            return sync(&destination.join(&self.entries[0].name));
+        }
         self.paths().try_for_each(|path| sync(&path))
     }
 }
