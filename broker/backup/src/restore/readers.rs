@@ -1,7 +1,8 @@
 //! Restores the *readers* of some topics into a cluster that is in use: AMQP queues, and the positions of groups.
 //!
 //! The positions are read from the backup's copies of the coordinators' logs, and stored before the topics open, so no
-//! consumer and no retention sees a topic without them. Every step can be repeated.
+//! consumer and no retention sees a topic without them. If a group is in use and gets no position, its topics lose the
+//! limits that had waited for it. Every step can be repeated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,7 +10,8 @@ use std::sync::Arc;
 use base64::prelude::{BASE64_STANDARD as BASE64, Engine as _};
 use broker_bucket::{Bucket, Manifest};
 use broker_config::group::POP_METADATA_PREFIX;
-use broker_controller::command::Mode;
+use broker_config::topic_config;
+use broker_controller::command::{Decision, Mode};
 use broker_controller::commands::ensure_topic::EnsureTopic;
 use broker_coordinator::group::records::decode_batch;
 use broker_coordinator::share::replay::Replay;
@@ -18,6 +20,7 @@ use broker_features::queue::saved::SavedQueues;
 use broker_metadata::image::Topic;
 use broker_metadata::messaging::arguments::{RESTORED_COPY, SOURCE};
 use broker_metadata::messaging::queue::{self, GROUP_PREFIX};
+use broker_metadata::records::Record as MetadataRecord;
 use broker_metadata::topic_name::{self, OFFSETS_TOPIC, SHARE_TOPIC};
 use broker_metadata::view::POP_QUEUE_PREFIX;
 use broker_operations::to_json;
@@ -32,11 +35,12 @@ use super::plan::Plan;
 use super::selection::is_required;
 use crate::admin::Arguments;
 use crate::definitions::import::{self, Origin, Outcome};
-use crate::definitions::{Definition, QueueDefinition, StoredQueue};
+use crate::definitions::{Definition, QueueDefinition, StoredQueue, TopicDefinition};
 use crate::driver::Driver;
 use crate::error::{Result, failed};
 use crate::format::StoredPartition;
 use crate::limits::{NOTES_MAX, OBJECT_BYTES, READ_BYTES};
+use crate::state::Decide;
 
 /// The definitions of the selected topics' readers in a backup.
 pub(super) struct Readers<'a> {
@@ -50,8 +54,18 @@ pub(super) struct Readers<'a> {
     /// The queues as they are to be added, with what they need and their bindings, in dependency order.
     definitions: Vec<Definition>,
     group_configs: BTreeMap<String, Definition>,
+    /// The limits of each topic that wait for its readers, by the topic's name.
+    waiting_limits: BTreeMap<String, Vec<Lift>>,
     notes: Vec<String>,
 }
+
+/// The name of a retention setting, and the value that turns it off.
+type Lift = (&'static str, &'static str);
+
+/// Lifts the default retention, which waits for queues.
+const LIFT_AGE: Lift = ("retention.ms", "-1");
+/// Lifts the deletion of consumed records, which waits for all groups.
+const LIFT_CONSUMED: Lift = ("retention.consumed", "false");
 
 /// The positions in the selected topics.
 #[derive(Default)]
@@ -73,6 +87,7 @@ impl<'a> Readers<'a> {
             queue_groups: BTreeMap::new(),
             definitions: Vec::new(),
             group_configs: BTreeMap::new(),
+            waiting_limits: BTreeMap::new(),
             notes: Vec::new(),
         };
         // The virtual hosts and exchanges are added only if a queue or binding needs them.
@@ -89,6 +104,7 @@ impl<'a> Readers<'a> {
                         readers
                             .topics
                             .extend(topic.stored.map(|stored| Uuid(stored.id)).zip(target.cloned()));
+                        readers.waiting_limits.insert(topic.name.clone(), waiting_limits(arguments, topic));
                     }
                     Definition::Namespace { name, .. } if image.messaging().vhost(name).is_none() => {
                         vhosts.insert(name.clone(), definition.clone());
@@ -141,14 +157,20 @@ impl<'a> Readers<'a> {
     /// Stores the positions of all queues, and of the groups that are not in use.
     pub(super) async fn restore_positions(mut self) -> Result {
         let (Saved { groups, queues }, mut restored) = (self.read_positions().await?, BTreeSet::new());
+        let mut lifts = BTreeMap::<String, BTreeSet<Lift>>::new();
         for (group, positions) in groups {
+            let needed = self.limits_that_wait_for(&positions);
             match self.set_offsets(&group, positions).await? {
                 None => _ = restored.insert(group),
                 Some(reason) => {
+                    for (topic, lift) in needed {
+                        lifts.entry(topic).or_default().insert(lift);
+                    }
                     self.notes.push(format!("group '{group:.100}' was left as it is, because {reason}"));
                 }
             }
         }
+        self.lift_limits(lifts).await?;
         let rename = |name: &str| self.queue_groups.get(name).or(restored.get(name)).cloned();
         for (topic, index, saved) in queues {
             let Some(partition) = topic.partition(index) else { continue };
@@ -174,6 +196,43 @@ impl<'a> Readers<'a> {
                 .push(format!("'{name}' lacks the retention limits of its original; delete it after use"));
         }
         self.publish_notes().await
+    }
+
+    /// Returns the limits that had waited for a group with these positions, each with its topic.
+    fn limits_that_wait_for(&self, positions: &Positions) -> Vec<(String, Lift)> {
+        let mut found = Vec::new();
+        for (topic, partitions) in &positions.topics {
+            let has_queues = positions.is_share_group
+                || partitions.iter().any(|(_, _, metadata)| metadata.starts_with(POP_METADATA_PREFIX));
+            let limits = self.waiting_limits.get(topic).into_iter().flatten();
+            let limits = limits.filter(|lift| has_queues || **lift == LIFT_CONSUMED);
+            found.extend(limits.map(|lift| (topic.clone(), *lift)));
+        }
+        found
+    }
+
+    /// Turns off retention limits of topics, and tells the user first of all.
+    async fn lift_limits(&mut self, lifts: BTreeMap<String, BTreeSet<Lift>>) -> Result {
+        let (mut commands, mut notes) = (Vec::new(), Vec::new());
+        for (name, settings) in lifts {
+            let pairs: Vec<_> = settings.iter().map(|(name, value)| format!("{name}={value}")).collect();
+            notes.push(format!(
+                "topic '{name}' has {}, to keep the records of groups that were left; change that back after \
+                 --offsets-of",
+                pairs.join(" and ")
+            ));
+            commands.push(Decide::new(move |context| {
+                let topic = context.image.topic(&name).filter(|topic| topic.config.is_restoring());
+                let records = settings.iter().filter_map(|&(name, value)| {
+                    let (name, value) = (name.to_owned(), Some(value.to_owned()));
+                    Some(MetadataRecord::TopicConfig { topic: topic?.id.0, name, value })
+                });
+                Ok(Decision { records: records.collect(), response: () })
+            }));
+        }
+        notes.append(&mut self.notes);
+        self.notes = notes;
+        self.driver.propose(commands).await.map(drop)
     }
 
     /// Moves the groups that the user has named to their offsets in the backup. The inner error is final.
@@ -422,4 +481,19 @@ impl<'a> Readers<'a> {
             to_json(&Arguments { notes: self.notes, ..self.driver.arguments.clone() }).to_string();
         self.driver.update_operation(move |running| running.arguments.clone_from(&arguments)).await
     }
+}
+
+/// Returns the limits of a topic in the backup that wait for its readers. A copy under another name has none, and the
+/// topic of an AMQP queue is kept by that queue.
+fn waiting_limits(arguments: &Arguments, topic: &TopicDefinition) -> Vec<Lift> {
+    let configs = &topic.configs;
+    if arguments.renamed.is_some()
+        || topic.stored.is_some_and(|stored| stored.is_queue)
+        || topic_config::is_in_memory(configs)
+    {
+        return Vec::new();
+    }
+    let has_default = !configs.contains_key(LIFT_AGE.0) && !arguments.configs.contains_key(LIFT_AGE.0);
+    let is_consumed = configs.get(LIFT_CONSUMED.0).is_some_and(|it| it.trim().eq_ignore_ascii_case("true"));
+    has_default.then_some(LIFT_AGE).into_iter().chain(is_consumed.then_some(LIFT_CONSUMED)).collect()
 }

@@ -150,6 +150,35 @@ fn group_in_use_is_moved_only_on_request() {
 }
 
 #[test]
+fn records_that_only_a_running_group_has_kept_wait_for_its_offsets() {
+    let bucket = Bucket::new();
+    let cluster = Cluster::with_bucket(1, &bucket, &SETTINGS);
+    let cli = cluster.cli();
+    cli.ok("topic create orders other -p 1");
+    cli.ok("topic create jobs -p 1 -c retention.consumed=true -c retention.ms=30d");
+    cli.ok("queue create workers --topic orders --topic jobs");
+    cli.ok_with_input("produce orders --json-lines", "{\"value\":\"old\",\"timestamp\":1700000000000}\n");
+    cli.ok("backup create --cluster");
+    cli.ok("topic delete orders jobs other --force -y");
+    cli.ok("topic create idle -p 1");
+    let mut command = Command::new(program());
+    command.args(["consume", "idle", "--share-group", "workers", "-s", &cluster.bootstrap()]);
+    let member = KillOnDrop(command.stdout(Stdio::null()).spawn().unwrap());
+    let has_member = || cli.json("queue describe workers")["consumers"] == 1;
+    eventually("the consumer joins", has_member);
+
+    let notes = restore(&cli, "--topics orders|jobs|other");
+    assert!(notes.contains("'orders' has retention.ms=-1, ") && !notes.contains("'other'"), "{notes}");
+    let value = |name, topic| cli.json(&format!("config get {name} --topic {topic}"))[0]["value"].clone();
+    assert_eq!([value("retention.ms", "orders"), value("retention.consumed", "jobs")], ["-1", "false"]);
+    assert_eq!([value("retention.ms", "jobs"), value("retention.ms", "other")], ["2592000000", "604800000"]);
+    testkit::signal("INT", member.0.id());
+    eventually("the consumer leaves", || !has_member());
+    restore(&cli, "--offsets-of workers");
+    assert_eq!(cli.ok("consume orders --share-group workers --count 1"), "old\n");
+}
+
+#[test]
 fn trimmed_records_return_to_their_partitions_from_a_copy_that_does_not_expire() {
     let bucket = Bucket::new();
     let cluster = Cluster::with_bucket(1, &bucket, &SETTINGS);
