@@ -6,6 +6,7 @@ anonymous client nor a user without grants may reach anything. The same attempts
 
 import base64
 import collections
+import concurrent.futures
 import contextlib
 import itertools
 import json
@@ -35,6 +36,8 @@ AUTHORIZERS = {
 }
 # MTLS stands for SSL with required client certificates.
 KAFKA_LISTENERS = (["PLAINTEXT"], ["SSL"], ["MTLS"], ["SASL_PLAINTEXT"], ["PLAINTEXT", "SASL_PLAINTEXT"])
+# A setup spends most of its time waiting, so this many clusters try setups at once.
+CLUSTERS = 4
 
 Setup = collections.namedtuple("Setup", "kafka host has_other_protocols has_bootstrap_user authorizer has_secret")
 
@@ -197,9 +200,10 @@ class Protection(unittest.TestCase):
         self.assertFalse(stranger.is_ready(), f"a node without credentials has joined {setup}")
         stranger.kill()
 
-    def check_all(self, count, setups):
+    def check_some(self, count, setups):
+        """Tries setups on a cluster of its own. Returns the outcomes, and what the administrator has reached."""
         cluster, outcomes, reached_by_admin = self.prepare(count), collections.Counter(), set()
-        for setup in itertools.starmap(Setup, setups):
+        for setup in setups:
             has_kafka_logins = setup.kafka[-1] in ("MTLS", "SASL_PLAINTEXT")
             has_logins = has_kafka_logins or setup.has_bootstrap_user or setup.has_other_protocols
             # Without logins, loopback and a PLAINTEXT listener that the operator wrote are open on purpose.
@@ -222,6 +226,18 @@ class Protection(unittest.TestCase):
                 for node in cluster.nodes:
                     node.kill()
                 outcomes["protected"] += 1
+        return outcomes, reached_by_admin
+
+    def check_all(self, count, setups):
+        # The certificates are created on first use, which is not thread-safe.
+        for name in "broker", "admin", "nobody":
+            trusted_certificate(name)
+        # The threads share this iterator, so each takes the next setup when it is free.
+        pending = iter(list(itertools.starmap(Setup, setups)))
+        with concurrent.futures.ThreadPoolExecutor(CLUSTERS) as pool:
+            results = list(pool.map(lambda _: self.check_some(count, pending), range(CLUSTERS)))
+        outcomes = sum((counts for counts, _ in results), collections.Counter())
+        reached_by_admin = set().union(*(reached for _, reached in results))
         print(dict(outcomes))
         self.assertTrue(outcomes["refused"] and outcomes["protected"])
         kafka = {f"kafka {name}" for name in ("MTLS", "SASL_PLAINTEXT")}

@@ -3,6 +3,7 @@
 import os
 import random
 import socket
+import threading
 
 from .polling import eventually
 
@@ -10,15 +11,16 @@ from .polling import eventually
 PORTS = os.environ.get("PORTS", "10000-14999")
 BLOCK_PORTS = 50
 
-_reservations, _unused = [], []
+_reservations, _unused, _lock = [], [], threading.Lock()
 
 
 def free_port(count=1):
     """Returns the first of `count` consecutive free ports. No port is returned twice."""
     while True:
-        if len(_unused) < count:
-            _unused[:] = _reserve_block()
-        ports = [_unused.pop(0) for _ in range(count)]
+        with _lock:
+            if len(_unused) < count:
+                _unused[:] = _reserve_block()
+            ports = [_unused.pop(0) for _ in range(count)]
         if all(map(is_free, ports)):
             return ports[0]
 
