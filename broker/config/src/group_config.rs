@@ -15,7 +15,8 @@ use crate::topic_config::DELETION_PROTECTION;
 #[rustfmt::skip]
 pub static GROUP_CONFIG: &[Definition] = &[
     group_setting(DELETION_PROTECTION, Kind::Boolean, "false", Check::Any,
-        "Whether requests to delete the group or its offsets, or to purge its queues, are rejected."),
+        "Whether requests to delete the group or its offsets, or to purge its queues, are rejected. It also \
+         protects the topics in which the group has queues."),
     group_setting("consumer.session.timeout.ms", Kind::Int, "45000", Check::AtLeast(1),
         "The session timeout of the group's members. The broker's group.consumer.* settings define \
          the default and the range."),

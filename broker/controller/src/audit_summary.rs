@@ -108,6 +108,7 @@ fn describe_record(image: &MetadataImage, record: &Record) -> Option<String> {
         | Record::UnprovenElection { .. }
         | Record::WantedReplicas { .. }
         | Record::TopicCreator { .. }
+        | Record::GroupTopics { .. }
         | Record::Loss(_)
         | Record::Disks { .. }
         | Record::Remote(_)

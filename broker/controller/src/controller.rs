@@ -143,7 +143,7 @@ impl RequestState {
         mut records: Vec<Record>,
         mutated: usize,
     ) -> Result<Vec<String>, CommandError> {
-        crate::protection::check(&round.image, &round.config, &records, &mut round.work)?;
+        crate::protection::check(&round.image, &round.config, &self.session, &records, &mut round.work)?;
         let applies = self.mode == Mode::Apply;
         let quota = self.mutation_quota.as_ref().filter(|_| applies && mutated > 0);
         if let Some(Err(error)) = quota.map(|quota| quota.admit(&round.mutation_buckets)) {
@@ -547,13 +547,13 @@ impl Round {
     }
 }
 
-/// Returns the image that `records` would produce, with its changed topics.
+/// Returns the image that `records` would produce, with its changed topics. A refusal is not audited.
 ///
 /// # Errors
 /// Fails if the records violate a limit, a quota or a protection, as they would when a client's command returns them.
 pub fn preview(context: &mut CommandContext<'_>, records: &[Record]) -> Result<ImageDelta, CommandError> {
     context.require_version(records)?;
-    crate::protection::check(context.image, context.config, records, &mut context.work)?;
+    crate::protection::check(context.image, context.config, &Session::INTERNAL, records, &mut context.work)?;
     let mut image = context.image.clone();
     let changes = apply(&mut image, context.config, records, true, None, &mut context.work)?;
     Ok(ImageDelta { image, changes })

@@ -75,6 +75,8 @@ pub fn start(features: &Rc<Features>) {
     let loading = share_coordinator::run_maintenance(Rc::clone(context));
     reactor::spawn(Priority::Latency, "queue-loads", loading).detach();
     reactor::spawn(Priority::Latency, "queue-jobs", queue::lifecycle::run_jobs(Rc::clone(context))).detach();
+    let sync = queue::group_topics::run_sync(Rc::clone(context));
+    reactor::spawn(Priority::Latency, "group-topics", sync).detach();
     queue::metrics::spawn(features);
     queue::retention::register(context);
     if context.config.admin_address.is_some() {

@@ -219,7 +219,7 @@ pub async fn purge_queue(messaging: &Rc<Messaging>, client: &Client, name: &str)
             format!("queue.purge not supported by stream queues {}", Subject::queue(&queue.vhost, name));
         return Err(ReplyCode::NotImplemented.because(reason));
     }
-    protection::check_queue(&messaging.context.shard.image(), &queue, "be purged")
+    protection::check_queue(&messaging.context.shard.image(), &client.user.session, &queue, "be purged")
         .map_err(|error| precondition_failed(error.message))?;
     let count = host::purge(messaging, &queue).await?;
     audit_queue(client, "purged", &queue);

@@ -22,6 +22,8 @@ pub(crate) const OVERRIDES_OVERHEAD_BYTES: u64 = 1_200;
 const SETTING_OVERHEAD_BYTES: u64 = 64;
 /// The overhead of one quota entity, excluding its names.
 const QUOTA_ENTITY_OVERHEAD_BYTES: u64 = 256;
+/// The size of one topic in the list of a group, with its index entry.
+const GROUP_TOPIC_BYTES: u64 = 192;
 /// The size of the exchanges that a new virtual host has.
 const PREDECLARED_EXCHANGES_BYTES: usize = 2 << 10;
 
@@ -37,6 +39,11 @@ pub(crate) fn topic_bytes(topic: &Topic) -> u64 {
 /// Returns the bytes charged for a group's overrides, or 0 if it has none.
 pub(crate) fn group_bytes(id: &str, overrides: &Overrides) -> u64 {
     if overrides.is_empty() { 0 } else { string_bytes(id) + overrides_bytes(overrides) }
+}
+
+/// Returns the bytes charged for the list of a group's topics.
+pub(crate) fn group_topics_bytes(id: &str, topic_count: usize) -> u64 {
+    string_bytes(id) + (1 + topic_count as u64) * GROUP_TOPIC_BYTES
 }
 
 /// Returns the bytes charged for an entity's quotas, or 0 if it has none.

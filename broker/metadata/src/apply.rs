@@ -298,6 +298,7 @@ impl<'a> ImageBuilder<'a> {
             Record::GroupConfig { group, name, value } => {
                 self.apply_group_config(group, name, value.as_deref());
             }
+            Record::GroupTopics { group, topics } => self.image.set_group_topics(group, topics.clone()),
             Record::Liveness { node, is_live } => self.set_liveness(NodeId(*node), *is_live)?,
             Record::LogStart { topic, index, start } => self.set_log_start(Uuid(*topic), *index, *start)?,
             Record::UnprovenElection { topic, index, epoch } => {
@@ -393,6 +394,10 @@ impl<'a> ImageBuilder<'a> {
             self.image.group_overrides.remove_mut(group);
         } else {
             self.image.group_overrides.insert_mut(Str::from(group), overrides);
+        }
+        if name == broker_config::topic_config::DELETION_PROTECTION {
+            let topics = self.image.topics_of_group(group).to_vec();
+            self.image.set_group_topics(group, topics);
         }
     }
 

@@ -16,12 +16,13 @@ use broker_config::ids::{NodeId, ShardAddress, ShardId, ShardSlot};
 use broker_config::running::DynamicSettings;
 use broker_config::server::ListenMode;
 use broker_config::topic_config::{self, Layers, Overrides, TopicConfig};
-use rpds::RedBlackTreeMapSync;
+use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use storage::types::LogId;
 use wire::kafka::{Str, Uuid};
 
 use crate::accounting::OVERRIDES_OVERHEAD_BYTES;
 use crate::acls::Acls;
+use crate::change_log::ChangeLog;
 use crate::client_quotas::ClientQuotas;
 use crate::creators::{Creator, CreatorCounts};
 use crate::links::Links;
@@ -30,9 +31,9 @@ use crate::min_isr::REPLICATED_MIN_ISR;
 use crate::override_sets::OverrideSets;
 use crate::partition::{Partition, Replica};
 use crate::persistent_map::PersistentMap;
-use crate::records::EndpointRecord;
 use crate::records::backup::BackupState;
 use crate::records::registration::{NodeRegistration, Registrations};
+use crate::records::{EndpointRecord, TopicIdBytes};
 use crate::topic_name;
 use crate::topic_table::TopicTable;
 use crate::users::Users;
@@ -182,6 +183,10 @@ pub struct MetadataImage {
     pub(crate) running: Arc<DynamicSettings>,
     /// Configuration overrides by group id. No entry is empty.
     pub(crate) group_overrides: RedBlackTreeMapSync<Str, Overrides>,
+    /// The topics of each [tracked group](Self::tracked_groups).
+    pub(crate) group_topics: RedBlackTreeMapSync<Str, Vec<TopicIdBytes>>,
+    /// The protected groups among them, by topic.
+    pub(crate) protected_readers: RedBlackTreeSetSync<(TopicIdBytes, Str)>,
     pub(crate) client_quotas: Arc<ClientQuotas>,
     pub(crate) users: Users,
     pub(crate) grants: Grants,
@@ -253,6 +258,8 @@ impl MetadataImage {
             node_overrides: BTreeMap::new(),
             running: Arc::new(running),
             group_overrides: RedBlackTreeMapSync::new_sync(),
+            group_topics: RedBlackTreeMapSync::new_sync(),
+            protected_readers: RedBlackTreeSetSync::new_sync(),
             client_quotas: Arc::default(),
             users: Users::default(),
             grants: Grants::default(),
@@ -410,6 +417,11 @@ impl MetadataImage {
             }
         });
         removed.chain(others).collect()
+    }
+
+    /// Returns the logs of the changes to the topics, and to the stored queues.
+    pub fn change_logs(&self) -> [&ChangeLog; 2] {
+        [&self.topics.changes, &self.topics.changes /*PENDING*/]
     }
 
     /// Returns the local node's shard count.

@@ -243,6 +243,13 @@ pub enum Record {
     },
     /// Sets or removes the [old credential](crate::users::Passwords::old) of a user.
     OldPassword(Box<user::UserRecord>),
+    /// Sets the [topics in which a group has queues](crate::image::MetadataImage::topics_of_group).
+    GroupTopics {
+        /// The group id.
+        group: String,
+        /// The topic ids, in ascending order.
+        topics: Vec<TopicIdBytes>,
+    },
 }
 
 impl Record {
@@ -265,6 +272,7 @@ impl Record {
                 names.map(|name| bytes(&name.0)).sum::<usize>() + quota.name.len()
             }
             Self::GroupConfig { group, name, value } => group.len() + name.len() + bytes(value),
+            Self::GroupTopics { group, topics } => group.len() + size_of_val(topics.as_slice()),
             Self::Shards { .. }
             | Self::NextLogId { .. }
             | Self::Partition { .. }

@@ -55,6 +55,10 @@ impl MetadataImage {
                 value: Some(value.clone()),
             }));
         }
+        records.extend(self.group_topics.iter().map(|(group, topics)| Record::GroupTopics {
+            group: group.as_str().to_owned(),
+            topics: topics.clone(),
+        }));
         if self.backups.running.is_some() || !self.backups.finished.is_empty() {
             records.push(Record::Backup(Box::new(self.backups().clone())));
         }

@@ -154,19 +154,20 @@ pub struct View<'a> {
     image: &'a MetadataImage,
     /// The client's session, or `None` if no ACLs apply.
     session: Option<&'a Session>,
-    is_audited: bool,
+    /// The client whose refusals are audited.
+    audited: Option<&'a Session>,
 }
 
 impl MetadataImage {
     /// Returns the [`View`] for a client's session.
     pub fn view_for<'a>(&'a self, session: &'a Session) -> View<'a> {
-        View { image: self, session: self.acls.are_enforced().then_some(session), is_audited: true }
+        View { image: self, session: self.acls.are_enforced().then_some(session), audited: Some(session) }
     }
 
     /// Returns a view without ACL checks, for a request that was authorized by a cluster permission covering
     /// all topics.
     pub fn operator_view(&self) -> View<'_> {
-        View { image: self, session: None, is_audited: false }
+        View { image: self, session: None, audited: None }
     }
 }
 
@@ -175,7 +176,7 @@ impl<'a> View<'a> {
     /// two alternative permissions.
     #[must_use]
     pub fn unaudited(self) -> Self {
-        Self { is_audited: false, ..self }
+        Self { audited: None, ..self }
     }
 
     /// Authorizes an operation on the topic `name`, whether or not it exists.
@@ -191,6 +192,7 @@ impl<'a> View<'a> {
         }
         self.check(access, Resource::Group, id, AccessError::GROUP)?;
         if access == Access::Delete && self.image.is_group_protected(id) {
+            self.audited.inspect(|session| audit::protected(session, Resource::Group, id));
             return Err(AccessError::PROTECTED_GROUP);
         }
         Ok(())
@@ -329,6 +331,7 @@ impl<'a> View<'a> {
             return Err(AccessError::SYSTEM_DELAYS);
         }
         if operation == Operation::DeleteRecords && self.image.is_topic_protected(topic) {
+            self.audited.inspect(|session| audit::protected(session, Resource::Topic, &topic.name));
             return Err(AccessError::PROTECTED_TOPIC);
         }
         Ok(topic)
@@ -347,7 +350,7 @@ impl<'a> View<'a> {
     ) -> Result<(), AccessError> {
         let Some(session) = self.session else { return Ok(()) };
         let (actor, action) = (Actor::of(session), Action::Kafka(access, resource, name));
-        let is_allowed = if self.is_audited {
+        let is_allowed = if self.audited.is_some() {
             self.image.allows_audited(actor, action)
         } else {
             self.image.allows(actor, action)

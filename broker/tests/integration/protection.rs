@@ -4,7 +4,7 @@
 use rdkafka::error::RDKafkaErrorCode::PolicyViolation;
 use testkit::admin::Admin;
 use testkit::client::Client;
-use testkit::{Broker, Cli, eventually};
+use testkit::{Broker, Cli, Cluster, eventually};
 use wire::kafka::ErrorCode;
 use wire::kafka::delete_groups::DeleteGroupsRequest;
 use wire::kafka::management::ManagementRequest;
@@ -66,7 +66,7 @@ fn protected_share_group_keeps_its_backlog() {
             "queue purge workers -y",
             "queue delete workers -y",
             "group delete workers -y",
-            "topic delete jobs -y",
+            "topic delete jobs --force -y",
         ],
     );
     assert_protected(&cli, &["group reset workers --to-latest --topic jobs -y"]);
@@ -79,6 +79,78 @@ fn protected_share_group_keeps_its_backlog() {
     cli.ok("queue unprotect workers");
     cli.ok("queue purge workers -y");
     cli.ok("queue delete workers -y");
+}
+
+#[test]
+fn protected_group_protects_every_topic_that_it_reads() {
+    let mut broker = Broker::spawn(&SETTINGS);
+    let (cli, admin) = (broker.cli(), Admin::new(&broker));
+    cli.ok("topic create jobs later unread -p 1");
+    cli.ok("queue create workers --topic jobs");
+    cli.ok_with_input("produce jobs", "a\n");
+    cli.ok("config set --group workers deletion.protection=true");
+    assert_protected(
+        &cli,
+        &[
+            "topic alter jobs -c retention.ms=14d -y",
+            "topic alter jobs -c retention.bytes=1 -y",
+            "topic alter jobs -c cleanup.policy=compact -y",
+            "topic trim jobs --before end -y",
+            "config set log.retention.ms=14d -y",
+        ],
+    );
+    cli.ok("queue create workers --topic later");
+    assert_eq!([admin.delete("later"), admin.delete("unread")], [Err(PolicyViolation), Ok(())]);
+    broker.await_log("resource=Topic name=\"later\" times=1 rule=\"deletion.protection\"");
+    broker.await_log("resource=Topic name=\"jobs\" times=1 rule=\"deletion.protection\"");
+    broker.stop();
+    broker.restart();
+    assert!(cli.fails("topic delete jobs --force -y").contains("the protected group 'workers'"));
+    cli.ok("queue unprotect workers");
+    cli.ok("topic delete jobs later --force -y");
+}
+
+#[test]
+fn filters_cannot_trim_a_protected_topic() {
+    let broker = Broker::spawn(&SETTINGS);
+    let cli = broker.cli();
+    cli.ok("topic create jobs loose -p 1 -c retention.consumed=true");
+    cli.ok("topic protect jobs");
+    for topic in ["jobs", "loose"] {
+        cli.ok_with_input(&format!("produce {topic}"), "a\n");
+        cli.ok_with_input(&format!("produce {topic} -H x-tag=paid"), "b\n");
+        cli.ok(&format!("queue create {topic}-paid --topic {topic} --filter paid"));
+        assert_eq!(cli.ok(&format!("consume {topic} --share-group {topic}-paid --count 1")), "b\n");
+    }
+    eventually("the unprotected topic is trimmed", || cli.ok("consume loose --exit").is_empty());
+    assert_eq!(cli.ok("consume jobs --exit"), "a\nb\n");
+    cli.ok("config set --group loose-paid share.filter=eu");
+    assert_protected(&cli, &["config set --group jobs-paid share.filter=eu"]);
+}
+
+#[test]
+fn apply_knows_the_topics_of_a_group_and_is_audited() {
+    let cluster = Cluster::secure(1, &SETTINGS);
+    let cli = cluster.cli();
+    cli.ok("topic create jobs -p 1 -c retention.consumed=true");
+    cli.ok_with_input("produce jobs", "a\n");
+    cli.ok("consume jobs --share-group workers --count 1");
+    cli.ok("acl allow alice all --cluster");
+    cli.ok("user grant alice read,write,manage --topic * --group * --force");
+    let add_filter = |group: &str, options: &[&str]| {
+        let definition = format!("group_config: {{name: {group}, configs: {{share.filter: paid}}}}");
+        let file = format!("corelane_definitions: 2\ndefinitions:\n  - {definition}\n");
+        cluster.cli_as("alice").run(&[&["apply", "-"][..], options].concat(), &file).status.code()
+    };
+    assert_eq!([add_filter("fresh", &[]), add_filter("workers", &[])], [Some(0), Some(1)]);
+    cli.ok("topic protect jobs");
+    assert_eq!(add_filter("workers", &["--delete-messages"]), Some(2));
+    for event in [
+        r#"changed user="alice" client=127.0.0.1 change="set share.filter of group fresh""#,
+        r#"refused user="alice" client=127.0.0.1 resource=Group name="workers" times=1 rule="deletion.protection""#,
+    ] {
+        eventually(event, || cluster.logs().contains(event));
+    }
 }
 
 #[test]
@@ -109,6 +181,7 @@ fn protected_topic_keeps_what_its_readers_have_not_finished() {
             "config set --group slow share.filter=paid",
             "config set --group slow share.backlog.limit.enable=true",
             "config unset --group slow errors.deadletterqueue.topic.name",
+            "config set --group workers share.filter=paid",
             "queue delete workers -y",
             "queue delete audit -y",
             "group delete billing -y",

@@ -106,6 +106,15 @@ pub(super) const FAMILIES: &[Family] = &[
     Family {
         metric: Metric {
             section: Section::Node,
+            name: "corelane_protection_refusals_total",
+            help: "deletions and changes that [deletion protection](../operate/deletions.md) has rejected",
+            alert_hint: "grows: the [audit log](../operate/logs.md) names the user",
+        },
+        read: Reader::Integer(|_| unlabeled(broker_metadata::access::audit::protection_refusals())),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Node,
             name: "corelane_topics",
             help: "number of topics",
             alert_hint: "",

@@ -7,8 +7,8 @@ use std::cmp::Reverse;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use broker_controller::ControlClient;
 use broker_controller::command::{CommandContext, CommandError, Decision, Mode};
+use broker_controller::{ControlClient, protection};
 use broker_messaging::Messaging;
 use broker_messaging::temporary::Snapshot;
 use broker_messaging::topology::forwards::dead_end;
@@ -21,7 +21,7 @@ use broker_operations::backup::{Applied, Apply, ChangeOutcome, Losses};
 use broker_server::operations::{Caller, Reply};
 use reactor::resource::ClientKey;
 
-use super::import::decide_on;
+use super::import::{decide_on, record_group_topics};
 use super::{Definition, losses, prune, update};
 use crate::error::{Result, failed};
 use crate::limits::{CHANGE_WORK, EXAMPLES_MAX};
@@ -56,6 +56,7 @@ pub(crate) async fn serve(caller: Caller, request: Apply) -> Reply<Applied> {
         steps.push(Arc::new(Step { index, definition, is_deletion, losses_max, temporary }));
         reactor::yield_if_needed().await;
     }
+    record_group_topics(&caller, steps.iter().map(|step| &step.definition)).await?;
     let control =
         caller.context.control.on_behalf_of(caller.client_key.unwrap_or(ClientKey::UNKNOWN), &caller.session);
     if request.dry_run { rehearse(&caller, &control, steps).await } else { execute(&control, steps).await }
@@ -69,7 +70,7 @@ async fn execute(control: &ControlClient, steps: Vec<Arc<Step>>) -> Reply<Applie
             if has_failed.load(Ordering::Relaxed) {
                 return Ok(unrecorded(ChangeOutcome::Skipped));
             }
-            Ok(match step.decide(context, step.losses_max) {
+            Ok(match step.decide(context, step.losses_max, true) {
                 Ok(Effect { records, losses, .. }) => {
                     Decision { records, response: ChangeOutcome::Changed(losses) }
                 }
@@ -100,8 +101,9 @@ async fn rehearse(caller: &Caller, control: &ControlClient, mut pending: Vec<Arc
         if pending.is_empty() {
             break;
         }
-        let commands =
-            pending.iter().map(|step| simulate(Arc::clone(step), Arc::clone(&scratch), allows_losses));
+        let commands = pending
+            .iter()
+            .map(|step| simulate(Arc::clone(step), Arc::clone(&scratch), allows_losses, is_last));
         let outcomes = control.propose(commands.collect(), Mode::ValidateOnly).await?;
         for (step, outcome) in std::mem::take(&mut pending).into_iter().zip(outcomes) {
             match outcome? {
@@ -160,11 +162,11 @@ fn loses_password(before: &MetadataImage, after: &MetadataImage, user: &str) -> 
             || before.users().credentials(user).ne(after.users().credentials(user)))
 }
 
-fn simulate(step: Arc<Step>, scratch: Scratch, allows_losses: bool) -> Decide<ChangeOutcome> {
+fn simulate(step: Arc<Step>, scratch: Scratch, allows_losses: bool, is_last: bool) -> Decide<ChangeOutcome> {
     Decide::new(move |context| {
         let mut image = scratch.lock().unwrap_or_else(PoisonError::into_inner);
         let losses_max = if allows_losses { step.losses_max } else { 0 };
-        let decided = decide_on(context, &image, |context| step.decide(context, losses_max));
+        let decided = decide_on(context, &image, |context| step.decide(context, losses_max, is_last));
         Ok(unrecorded(match decided {
             Ok(Effect { after, losses, .. }) => {
                 *image = after;
@@ -180,8 +182,14 @@ fn unrecorded<T>(response: T) -> Decision<T> {
 }
 
 impl Step {
-    /// Returns the effect of the step, or else the reason why it has none.
-    fn decide(&self, context: &mut CommandContext<'_>, losses_max: usize) -> Result<Effect, ChangeOutcome> {
+    /// Returns the effect of the step, or else the reason why it has none. A refusal by protection is audited only in
+    /// the last attempt.
+    fn decide(
+        &self,
+        context: &mut CommandContext<'_>,
+        losses_max: usize,
+        is_last: bool,
+    ) -> Result<Effect, ChangeOutcome> {
         let rejected = |error: &dyn std::fmt::Display| ChangeOutcome::Rejected(error.to_string());
         context.work += CHANGE_WORK;
         let records = if !self.is_deletion {
@@ -194,6 +202,10 @@ impl Step {
         let records = records.map_err(|error| rejected(&error))?;
         if records.is_empty() {
             return Err(ChangeOutcome::Unchanged);
+        }
+        if is_last {
+            protection::check(context.image, context.config, context.session, &records, &mut context.work)
+                .map_err(|error| rejected(&error))?;
         }
         let delta = broker_controller::preview(context, &records).map_err(|error| rejected(&error))?;
         let is_disabled = context.session.principal.user().is_some_and(|user| delta.image.is_disabled(user));

@@ -15,6 +15,7 @@ use broker_controller::commands::create_topic::CreateTopic;
 use broker_controller::commands::messaging::{ChangeDefinitions, VhostChange};
 use broker_controller::commands::wanted_replicas;
 use broker_controller::limits::{ATTRIBUTES_BYTES_MAX, TOPIC_PARTITIONS_MAX, USERS_MAX, VHOSTS_MAX};
+use broker_features::queue::group_topics;
 use broker_metadata::access::AccessRecord;
 use broker_metadata::client_quotas::{EntityPart, Quota, QuotaEntity};
 use broker_metadata::image::MetadataImage;
@@ -69,6 +70,7 @@ pub(crate) async fn serve(caller: Caller, request: Import) -> Reply<Option<Impor
     if definitions.is_empty() || request.parse_only {
         return Ok(None);
     }
+    record_group_topics(&caller, definitions.iter()).await?;
     let control =
         caller.context.control.on_behalf_of(caller.client_key.unwrap_or(ClientKey::UNKNOWN), &caller.session);
     let commands = definitions.into_iter().map(|definition| command(definition, Origin::File)).collect();
@@ -81,6 +83,18 @@ pub(crate) async fn serve(caller: Caller, request: Import) -> Reply<Option<Impor
         }
     }
     Ok(Some(Imported { created, existing, rejected }))
+}
+
+/// Records the topics of the groups that get settings, which decide whether those can delete messages.
+pub(super) async fn record_group_topics(
+    caller: &Caller,
+    definitions: impl Iterator<Item = &Definition>,
+) -> Reply<()> {
+    let groups = definitions.filter_map(|definition| match definition {
+        Definition::GroupConfig { name, .. } => Some(name.clone()),
+        _ => None,
+    });
+    group_topics::record(&caller.context, groups.collect()).await
 }
 
 /// Returns the command that adds a definition.

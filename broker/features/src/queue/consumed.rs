@@ -4,6 +4,7 @@
 //! commits the offset first. Later owners repeat that deletion, and start no queue below it.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use broker_metadata::version::RETENTION_QUERIES;
@@ -150,6 +151,9 @@ impl Owner {
     /// the log start offset. Also returns the groups that may need earlier records.
     fn consumed_end(&self, features: &Rc<Features>) -> Option<(i64, Vec<Subscriber>)> {
         let Needs { declared, mut subscribers } = self.needs(&features.context)?;
+        if self.protects_unmatched(&features.context) {
+            return None;
+        }
         let end = declared.or(subscribers.iter().map(|subscriber| subscriber.offset).max())?;
         if is_injected(InjectedBug::RetentionFollowsFastestGroup) {
             subscribers.clear();
@@ -159,6 +163,18 @@ impl Owner {
         // The message IDs of the deduplication window exist only in the log.
         let end = end.min(dedup::first_needed_offset(features, &self.partition));
         (end > self.partition.log_start_offset()).then_some((end, subscribers))
+    }
+
+    /// Returns whether the topic is protected and all its queues have filters, so that none may have received a record
+    /// that all have finished.
+    fn protects_unmatched(&self, context: &Context) -> bool {
+        let (image, topic) = (context.shard.image(), self.partition.id.topic);
+        if !image.protects_backlogs(&topic) {
+            return false;
+        }
+        let filtered = image.messaging().queues_of_topic(&topic).filter(|it| it.settings.filter.is_some());
+        let filtered: BTreeSet<_> = filtered.map(|definition| definition.group()).collect();
+        self.queues().iter().all(|queue| queue.config().filter.is_some() || filtered.contains(&queue.group))
     }
 
     /// Raises [`Self::deleted_end`] as far as the readers allow, up to `end`.

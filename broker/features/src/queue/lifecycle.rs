@@ -14,7 +14,7 @@ use reactor::sync::Semaphore;
 use tracing::warn;
 use wire::kafka::ErrorCode;
 
-use super::commands;
+use super::{commands, group_topics};
 
 /// The maximum number of commands that the coordinators of one shard have in flight.
 const COMMANDS_PER_SHARD: u64 = 1_024;
@@ -44,6 +44,10 @@ pub(crate) async fn run_jobs(context: Rc<Context>) {
 async fn run_job(context: Rc<Context>, job: QueueJob, permits: Rc<Semaphore>) {
     let ([mut delay, delay_max], mut logged_at) = (RETRY_DELAYS, reactor::now());
     while let Some(commands) = job.next_commands().await {
+        if context.shard.with_image(|image| image.is_group_tracked(job.group())) {
+            // Consumers must not depend on the controller, so a failure is left to the periodic comparison.
+            let _ = Box::pin(group_topics::record(&context, vec![job.group().to_string()])).await;
+        }
         let Err((partition, code)) = Box::pin(attempt(&context, &job, commands, &permits)).await else {
             continue;
         };

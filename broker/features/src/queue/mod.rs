@@ -27,6 +27,7 @@ mod discards;
 mod driver;
 pub mod fetch;
 mod group_sizes;
+pub mod group_topics;
 mod handle;
 pub(crate) mod handover;
 mod inspection;
@@ -48,7 +49,7 @@ mod state_log;
 mod warnings;
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -72,6 +73,8 @@ use owner::Owner;
 #[derive(Default)]
 pub struct Queues {
     owners: RefCell<BTreeMap<PartitionId, Rc<Owner>>>,
+    /// The partitions whose owners have had a queue of a share group or a POP group.
+    with_groups: RefCell<BTreeSet<PartitionId>>,
     /// The estimated memory of all queues and of the shard's share coordinators, in bytes.
     used_bytes: Rc<PooledUsage>,
     sessions: sessions::Sessions,
@@ -108,6 +111,12 @@ impl Queues {
     /// Returns the queue of a group on a partition, if this shard has loaded it and still owns it.
     pub fn loaded(&self, partition: PartitionId, group: &str) -> Option<Rc<Queue>> {
         self.owners.borrow().get(&partition).filter(|owner| owner.is_current())?.queue(group)
+    }
+
+    /// Returns the owners that may have queues other than those of AMQP.
+    fn group_owners(&self) -> Vec<Rc<Owner>> {
+        let owners = self.owners.borrow();
+        self.with_groups.borrow().iter().filter_map(|id| owners.get(id).cloned()).collect()
     }
 
     /// Returns the latest metrics of all queues on the node. Only one shard has them.

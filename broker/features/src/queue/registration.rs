@@ -73,7 +73,7 @@ async fn ask_coordinator(
 }
 
 /// Returns the partition of `__consumer_offsets` that stores a group, or `None` if that topic does not exist.
-fn coordinator_partition(context: &Context, group: &str) -> Option<PartitionId> {
+pub(super) fn coordinator_partition(context: &Context, group: &str) -> Option<PartitionId> {
     let image = context.shard.image();
     let topic = image.offsets_topic()?;
     Some(PartitionId { topic: topic.id, index: partition_for(group, topic.partitions.len() as u32) as i32 })

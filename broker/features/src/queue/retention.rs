@@ -54,6 +54,7 @@ struct FoundQueues {
 pub(crate) fn register(context: &Context) {
     context.operations.serve_peers(serve);
     consumer_offsets::register(context);
+    super::group_topics::register(context);
 }
 
 /// Returns the offset from which no record of a log that is not tiered may be deleted for its age at `now`.

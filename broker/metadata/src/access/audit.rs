@@ -9,8 +9,10 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use broker_config::topic_config::DELETION_PROTECTION;
 use tracing::{field, info};
 
 use crate::limits::{AUDIT_EVENTS_PER_USER, AUDIT_NAME_BYTES, AUDIT_PERIOD, AUDIT_USERS_MAX};
@@ -86,6 +88,8 @@ struct Period {
     suppressed: u64,
 }
 
+static PROTECTION_REFUSALS: AtomicU64 = AtomicU64::new(0);
+
 thread_local! {
     static PERIOD: RefCell<Period> = RefCell::default();
 }
@@ -103,6 +107,20 @@ pub fn done(session: &Session, description: &'static str, subject: Subject, name
 /// Logs a denial that no single [`Action`](crate::access::Action) describes. `missing` names the permission.
 pub fn refused(session: &Session, subject: Subject, name: &str, missing: &str) {
     log(session, Event { outcome: Outcome::Denied, access: None, subject }, name, Some(&missing), None);
+}
+
+/// Logs and counts that deletion protection has rejected a client's request.
+pub fn protected(session: &Session, subject: impl Into<Subject>, name: &str) {
+    if session.principal.user().is_some() {
+        PROTECTION_REFUSALS.fetch_add(1, Ordering::Relaxed);
+        let kind = Event { outcome: Outcome::Denied, access: None, subject: subject.into() };
+        log(session, kind, name, None, Some(&DELETION_PROTECTION));
+    }
+}
+
+/// Returns the number of refusals that [`protected`] has counted in this process.
+pub fn protection_refusals() -> u64 {
+    PROTECTION_REFUSALS.load(Ordering::Relaxed)
 }
 
 /// Returns the name under which an object of a virtual host is logged: `VHOST:NAME` outside the default one.

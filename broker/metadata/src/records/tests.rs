@@ -155,6 +155,7 @@ fn records_keep_their_format() {
         Record::WantedReplicas { topic, count: 3 },
         Record::TopicCreator { topic, user: crate::creators::Creator::named("bob").0 },
         Record::OldPassword(Box::new(user)),
+        Record::GroupTopics { group: "g".to_owned(), topics: vec![topic] },
     ];
     assert_variants!("record", [samples(), quota_and_group_samples(), others].concat());
     let kinds = [OperationKind::Create, OperationKind::Check, OperationKind::Delete, OperationKind::Restore];

@@ -18,6 +18,9 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
+    /// How the remark ends if a topic protects the offsets of a group.
+    pub(crate) const PROTECTED_BACKLOG: &str = "has its backlog in a protected topic";
+
     pub(crate) fn new(code: i32, remark: impl Into<String>) -> Self {
         Self { code, remark: remark.into() }
     }

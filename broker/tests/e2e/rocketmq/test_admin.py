@@ -80,6 +80,11 @@ class Topics(RocketMqTest):
         with self.assertRaisesRegex(confluent_kafka.KafkaException, "POLICY_VIOLATION"):
             kafka.commit(offsets=[confluent_kafka.TopicPartition(topic, 0, 2)], asynchronous=False)
         self.assertEqual(client.query_offset(self.group, topic)["offset"], 0)
+        later = self.create_topic(self.unique("later"))
+        client.send(later).ok()
+        self.eventually(lambda: client.pop(self.group, later, pollTime=1000).popped, "a pop")
+        trim = lambda: self.broker.cli("topic", "alter", later, "-c", "retention.ms=1d", "--dry-run", check=False)
+        self.eventually(lambda: "protected group" in trim(), "the protection of the second topic")
 
     def test_pending_timer_is_not_lag(self):
         topic, client = self.create_topic(), self.client()

@@ -54,7 +54,7 @@ pub(super) fn delete(context: &CommandContext<'_>, vhost: &Vhost) -> Planned {
     let delay_queues = || vhost.exchanges.values().filter_map(|exchange| exchange.delay_queue.as_ref());
     // Otherwise the deletion would stop halfway, at the step with the protected queue.
     for queue in vhost.queues.values().chain(delay_queues()) {
-        protection::check_queue(context.image, queue, "be deleted")?;
+        protection::check_queue(context.image, context.session, queue, "be deleted")?;
     }
     let mut queues = vhost.queues.values().chain(delay_queues());
     let step = queues.by_ref().take(QUEUES_DELETED_PER_STEP);

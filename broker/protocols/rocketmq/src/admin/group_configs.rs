@@ -9,6 +9,7 @@ use broker_config::topic_config::Overrides;
 use broker_controller::command::{Command, CommandContext, Decision, DecisionResult};
 use broker_controller::commands::alter_configs::{AlterConfigs, ConfigChange};
 use broker_controller::commands::delete_share_settings::DeleteShareSettings;
+use broker_metadata::access::audit;
 use broker_metadata::image::Topic;
 use broker_metadata::view::{Access, Operation, Resource};
 use serde_json::{Value, json};
@@ -110,8 +111,13 @@ pub(super) async fn delete(calls: &Calls, request: &Request) -> Outcome<Response
     let group = access::group(client, fields.required_text("groupName")?, Access::Delete)?;
     // RocketMQ 5 has renamed the field.
     if fields.is_true("cleanOffset") || fields.is_true("removeOffset") {
-        calls.coordinator(&group, client.key(), DeleteGroup(group.clone()), calls::deadline()).await?;
+        let deleted =
+            calls.coordinator(&group, client.key(), DeleteGroup(group.clone()), calls::deadline()).await;
         let (image, session) = (client.context().shard.image(), client.session());
+        if deleted.as_ref().is_err_and(|failure| failure.remark.ends_with(Failure::PROTECTED_BACKLOG)) {
+            audit::protected(&session, Resource::Group, &group);
+        }
+        deleted?;
         image.view_for(&session).audit_deletion("deleted", Resource::Group, &group);
         if let Some(command) = DeleteShareSettings::if_needed(&image, &group) {
             topics::propose(client, command).await?;

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use broker_metadata::access::audit;
 use broker_metadata::image::Topic;
-use broker_metadata::view::{Access, AccessError, Operation, TopicRef};
+use broker_metadata::view::{Access, AccessError, Operation, Resource, TopicRef};
 use broker_server::join::join_all;
 use serde_json::{Value, json};
 use wire::kafka::Uuid;
@@ -101,6 +102,7 @@ pub(super) async fn reset(data: &Calls, groups: &Calls, request: &Request) -> Ou
             (None, _) => at.offset,
         };
         if is_protected && committed.get(&queue).is_some_and(|current| offset > *current) {
+            audit::protected(&client.session(), Resource::Group, &group);
             return Err(Failure::system(AccessError::PROTECTED_GROUP.message));
         }
         table.push(entry(client, name, queue, &offset.into()))?;

@@ -188,9 +188,7 @@ impl Store {
             | ErrorCode::GroupIdNotFound => {
                 (response_code::NO_PERMISSION, "is in use by Kafka consumers; stop them or use another group")
             }
-            ErrorCode::PolicyViolation => {
-                (response_code::NO_PERMISSION, "has its backlog in a protected topic")
-            }
+            ErrorCode::PolicyViolation => (response_code::NO_PERMISSION, Failure::PROTECTED_BACKLOG),
             ErrorCode::NonEmptyGroup => {
                 (response_code::NO_PERMISSION, "has members; stop its consumers first")
             }

@@ -131,7 +131,7 @@ def permissions(*arguments):
 
 @suite("protection")
 def protection(*arguments):
-    """Combinations of listeners, logins, authorizers and secrets, each of which is refused or protects everything."""
+    """Combinations of listeners, logins, authorizers and secrets, and the backlogs of protected topics."""
     use_python(*requirements.CLIENTS)
     run_unittest(*arguments)
 

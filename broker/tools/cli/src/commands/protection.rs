@@ -4,7 +4,7 @@ use broker_client::args::ConfigTarget;
 use broker_client::cluster::{Cluster, IfMissing};
 use broker_client::configs::{self, config_target};
 use broker_client::error::CliError;
-use broker_client::output::{self, note};
+use broker_client::output;
 use broker_client::queue_settings;
 use broker_command_line::CommandLine;
 use broker_config::topic_config::DELETION_PROTECTION;
@@ -53,25 +53,10 @@ pub(super) fn set_on_topics(names: &[String], is_protected: bool) -> Result<(), 
     })
 }
 
-/// Protects a group together with the topics that hold its messages. Those can have other readers, so they stay protected.
-pub(super) fn set_on_group(
-    cluster: &mut Cluster,
-    id: &str,
-    topics: &[String],
-    is_protected: bool,
-) -> Result<(), CliError> {
-    let mut subjects = vec![format!("group {id}")];
-    for name in topics {
-        if is_protected {
-            set(&config_target(name), true)?;
-            subjects.push(format!("topic {name}"));
-        } else if fetch(cluster, &config_target(name)) == Some(true) {
-            let remedy = CommandLine::new("corelane topic unprotect").name(name);
-            note(&format!("topic {name} stays protected until you run `{remedy}`"));
-        }
-    }
+/// Protects a group. The broker extends that to the topics in which the group has queues.
+pub(super) fn set_on_group(id: &str, is_protected: bool) -> Result<(), CliError> {
     set(&queue_settings::target(id), is_protected)?;
-    report(&subjects.join(" and "), is_protected)
+    report(&format!("group {id}"), is_protected)
 }
 
 pub(super) fn report(subject: &str, is_protected: bool) -> Result<(), CliError> {

@@ -46,14 +46,13 @@ use broker_client::{operation, queue_settings};
 use broker_command_line::CommandLine;
 use broker_config::share_config::COUNTED_OFFSETS_MAX;
 use broker_operations::inventory::{ListFeatures, ListQueues};
-use broker_operations::to_json;
 use serde_json::{Value, json};
 use wire::kafka::ErrorCode;
 use wire::kafka::describe_share_group_offsets::DescribeShareGroupOffsetsResponsePartition as Partition;
 
 pub(super) use self::records::topic_to_search;
 use self::resolve::{Queue, api, resolve};
-use super::{amqp, attention, config, group, inventory, protection};
+use super::{amqp, attention, config, group, protection};
 use crate::args::groups::{ResetArgs, ResetTargetArgs};
 use crate::args::inventory::QueueListArgs;
 use crate::args::queues::{QueueCommand, QueueName};
@@ -143,9 +142,7 @@ fn protect(QueueName { name, scope }: &QueueName, is_protected: bool) -> Result<
             let queue = amqp::queues::protect(&mut api(cluster, &vhost)?, name, is_protected)?;
             protection::report(&queue, is_protected)
         }
-        Queue::Share(group) | Queue::Pop(group) => {
-            protection::set_on_group(cluster, name, &queue_topics(&group), is_protected)
-        }
+        Queue::Share(_) | Queue::Pop(_) => protection::set_on_group(name, is_protected),
     }
 }
 
@@ -169,6 +166,7 @@ fn list(cluster: &mut Cluster, args: &QueueListArgs) -> Result<(), CliError> {
         }
         columns.extend((!columns.contains(&column)).then_some(column));
     }
+    group::note_if_stale(cluster);
     let (mut groups, mut outcome) = (Vec::new(), Ok(()));
     if args.protocol.as_deref() != Some("amqp") && args.vhost.is_none() && args.after.is_none() {
         // Finding the POP groups takes a request for every few consumer groups.
@@ -190,14 +188,13 @@ fn list(cluster: &mut Cluster, args: &QueueListArgs) -> Result<(), CliError> {
         })?;
     }
     groups.sort_by(|(a, _), (b, _)| a.id.cmp(&b.id));
-    let mut rows = Vec::new();
+    let ids: Vec<_> = groups.iter().map(|(group, _)| group.id.clone()).collect();
+    let (mut rows, dead_letter_topics) = (Vec::new(), queue_settings::dead_letter_topics(cluster, &ids));
     for (group, of_pop) in &groups {
         if let Some(described) = of_pop {
             rows.extend(pop_rows(group, described));
         } else {
-            // The user may lack the permission to describe settings.
-            let settings = queue_settings::fetch(cluster, &group.id).unwrap_or_default();
-            rows.extend(queue_rows(group, queue_settings::dead_letter_topic(&settings)));
+            rows.extend(queue_rows(group, dead_letter_topics.get(&group.id).map(String::as_str)));
         }
     }
     if includes("amqp") {
@@ -205,10 +202,10 @@ fn list(cluster: &mut Cluster, args: &QueueListArgs) -> Result<(), CliError> {
             args.after.as_ref().map(|name| format!("{}\0{name}", args.vhost.as_deref().unwrap_or("/")));
         let limit = args.count.filter(|_| args.sort.is_none());
         let request = ListQueues { text, vhost: args.vhost.clone(), after, limit, ..ListQueues::default() };
-        rows.extend(inventory::amqp_queues(cluster.bootstrap(), request)?.iter().map(to_json));
+        rows.append(&mut operation::amqp_queue_rows(cluster.bootstrap(), request)?);
     }
     if let Some(column) = &args.sort {
-        sort_rows(&mut rows, column, args.reverse);
+        output::sort_rows(&mut rows, column, args.reverse);
     }
     rows.truncate(args.count.unwrap_or(usize::MAX));
     columns.retain(|column| rows.iter().any(|row| row.get(column).is_some()));
@@ -241,15 +238,6 @@ fn upper_bound_note(group: &ShareGroup) -> Option<String> {
 fn serves_rocketmq(cluster: &mut Cluster) -> bool {
     let used = operation::call_on(cluster.bootstrap(), &ListFeatures {}, "list the features");
     used.is_ok_and(|used| used.features.iter().any(|feature| feature == ROCKETMQ))
-}
-
-/// Sorts by a column of numbers or of texts. Missing values are the lowest.
-fn sort_rows(rows: &mut [Value], column: &str, is_reversed: bool) {
-    rows.sort_by(|a, b| {
-        let (a, b) = if is_reversed { (&b[column], &a[column]) } else { (&a[column], &b[column]) };
-        let number = |value: &Value| value.as_f64().unwrap_or(-1.0);
-        number(a).total_cmp(&number(b)).then_with(|| a.as_str().cmp(&b.as_str()))
-    });
 }
 
 /// Returns one row for each topic that the POP consumers of a consumer group read.

@@ -2,10 +2,14 @@
 
 use std::rc::Rc;
 
-use broker_controller::command::Mode;
+use broker_config::resource::ResourceType;
+use broker_config::topic_config::DELETION_PROTECTION;
+use broker_controller::command::{CommandError, Mode};
 use broker_controller::commands::alter_configs::{
     AlterConfigs, ConfigChange, ConfigOperation, RESOURCE_BROKER,
 };
+use broker_features::queue::group_topics;
+use broker_metadata::view::Access;
 use wire::kafka::Str;
 use wire::kafka::alter_configs::{self, AlterConfigsRequest, AlterConfigsResponse};
 use wire::kafka::incremental_alter_configs::{
@@ -106,6 +110,39 @@ fn without_reloads(context: &Context, mut alter: AlterConfigs) -> AlterConfigs {
     alter
 }
 
+/// Records the topics of the groups that are about to be protected, or that may read a topic which protects backlogs.
+async fn record_group_topics(
+    context: &Rc<Context>,
+    request: &IncomingRequest,
+    changes: &[AlterConfigs],
+) -> Result<(), CommandError> {
+    let (image, mut groups, mut others) = (context.shard.image(), Vec::new(), Vec::new());
+    let view = image.view_for(&request.session).unaudited();
+    for AlterConfigs { resource_type, resource_name, change } in changes {
+        if *resource_type == ResourceType::Group as i8
+            && view.authorize_group(resource_name, Access::AlterConfigs).is_ok()
+        {
+            let protects = match change {
+                ConfigChange::Incremental(all) => {
+                    all.iter().any(|it| it.name == DELETION_PROTECTION && it.value.is_some())
+                }
+                ConfigChange::Replace(all) => all.iter().any(|(name, _)| *name == DELETION_PROTECTION),
+            };
+            (if protects { &mut groups } else { &mut others }).push(resource_name.to_string());
+        }
+        reactor::yield_if_needed().await;
+    }
+    for topic in image.operator_view().iter_unordered().flatten() {
+        if others.is_empty() || (topic.config.is_protected && image.protects_backlogs(&topic.id)) {
+            groups.append(&mut others);
+            break;
+        }
+        reactor::yield_if_needed().await;
+    }
+    drop(image);
+    group_topics::record(context, groups).await
+}
+
 async fn alter(
     context: &Rc<Context>,
     request: &IncomingRequest,
@@ -117,8 +154,12 @@ async fn alter(
     let resources: Vec<(i8, Str)> =
         yielding::collect(changes.iter().map(|change| (change.resource_type, change.resource_name.clone())))
             .await;
-    let outcomes = request.control(context).propose(changes, mode).await;
-    let outcomes = outcomes.map_err(|_| RequestError::Stopping)?;
+    let outcomes = match Box::pin(record_group_topics(context, request, &changes)).await {
+        Ok(()) => {
+            request.control(context).propose(changes, mode).await.map_err(|_| RequestError::Stopping)?
+        }
+        Err(error) => yielding::collect(changes.into_iter().map(|_| Err(error.clone()))).await,
+    };
     let altered = resources.into_iter().zip(outcomes).map(|((resource_type, resource_name), outcome)| {
         let (error_code, error_message) = match outcome {
             Ok(()) => (0, None),

@@ -509,6 +509,11 @@ async fn normalize_state_filter(filter: Vec<Str>) -> Vec<Str> {
     known
 }
 
+/// Audits that a request was rejected because the backlog of a group is protected.
+fn audit_protected(request: &IncomingRequest, group: &str) {
+    broker_metadata::access::audit::protected(&request.session, Resource::Group, group);
+}
+
 /// Handles a `DeleteGroups` request.
 pub async fn delete(
     context: &Rc<Context>,
@@ -538,6 +543,9 @@ pub async fn delete(
             }
             other => error_code_of(other),
         };
+        if error_code == ErrorCode::PolicyViolation.code() {
+            audit_protected(request, &group);
+        }
         // The settings go last, so that a group never runs without them. A retry then finds only the settings.
         if (error_code == 0 || error_code == ErrorCode::GroupIdNotFound.code())
             && let Some(command) =

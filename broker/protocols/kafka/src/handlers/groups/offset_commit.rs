@@ -18,7 +18,7 @@ use wire::kafka::offset_commit::{
 };
 use wire::kafka::{ErrorCode, Str, Uuid};
 
-use super::{caller, on_coordinator_shard};
+use super::{audit_protected, caller, on_coordinator_shard};
 use crate::handlers::response::{Response, respond_yielding};
 use crate::handlers::transactions::offsets;
 use crate::handlers::{Context, IncomingRequest, RequestError, yielding};
@@ -210,7 +210,12 @@ async fn commit(
         Ok(None) => Err(RequestError::Disconnected),
         Ok(Some(Reply::OffsetCommit(response))) => Ok(Ok(response)),
         Ok(Some(_)) => Ok(Err(ErrorCode::UnknownServerError)),
-        Err(code) => Ok(Err(code)),
+        Err(code) => {
+            if code == ErrorCode::PolicyViolation {
+                audit_protected(request, &group);
+            }
+            Ok(Err(code))
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use wire::kafka::offset_delete::{
 };
 use wire::kafka::{ErrorCode, Str};
 
-use super::{caller, no_offsets_topic, with_runtime};
+use super::{audit_protected, caller, no_offsets_topic, with_runtime};
 use crate::handlers::response::{Response, respond, respond_yielding};
 use crate::handlers::{Context, IncomingRequest, ParkResult, RequestError, yielding};
 use crate::limits;
@@ -91,6 +91,9 @@ async fn delete_all(
                 let topic = image.view_for(&request.session).find(TopicRef::Name(name), Operation::Read);
                 topic.is_ok_and(|it| image.is_backlog_protected(group, &it.id))
             });
+        if is_protected {
+            audit_protected(request, group);
+        }
         for partition in partitions {
             if is_protected && partition.error_code == 0 {
                 partition.error_code = ErrorCode::PolicyViolation.code();
