@@ -6,6 +6,7 @@ import json
 import random
 import socket
 import struct
+import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple, TypeVar
@@ -66,7 +67,8 @@ def fill_topics(testbed: Testbed, count: int) -> None:
 
 
 def bucket_settings(testbed: Testbed) -> dict[str, object]:
-    (bucket := testbed.work / "bucket").mkdir()
+    """Returns the settings for a new directory as the bucket."""
+    bucket = tempfile.mkdtemp(dir=testbed.work)
     return {"remote.log.storage.system.enable": "true", "remote.log.storage.url": f"file://{bucket}"}
 
 
@@ -404,7 +406,7 @@ def restores(testbed: Testbed, size: int) -> None:
         testbed.cli("backup", "restore", testbed.work / "backup", "--data", testbed.work / "restored")
     with testbed.timed("backup create --cluster, per topic", size):
         testbed.cli("backup", "create", "--cluster")
-    client = testbed.enter_context(testbed.start().client())
+    client = testbed.enter_context(testbed.start(settings=bucket_settings(testbed)).client())
     for unit, pattern, count in ("record", "events", 1000 * size), ("topic", "t.*", size):
         with testbed.timed(f"restore from a bucket, per {unit}", count):
             testbed.cli("backup", "restore", settings["remote.log.storage.url"], "--topics", pattern)
@@ -414,11 +416,19 @@ def restores(testbed: Testbed, size: int) -> None:
 @workload(300, "connections, in equal parts of Kafka, AMQP and MQTT")
 def connections(testbed: Testbed, size: int) -> None:
     broker = testbed.start("AMQP", "MQTT")
-    for number in range(size // 3):
-        testbed.enter_context(broker.client()).end_offset(PROBE_TOPIC)
-        Amqp(testbed)
-        Mqtt(testbed, b"device-%d" % number)
+    clients = [testbed.enter_context(broker.client()) for _ in range(size // 3)]
+    channels = [Amqp(testbed) for _ in clients]
+    devices = [Mqtt(testbed, b"device-%d" % number) for number in range(len(clients))]
     testbed.time_idling()
+
+    def has_traffic() -> bool:
+        for client, channel, device in zip(clients, channels, devices, strict=True):
+            client.end_offset(PROBE_TOPIC)
+            channel.stream.sendall(amqp_message("nowhere"))
+            device.send(PUBLISH_QOS_0, mqtt_fleet.string(b"nowhere") + PAYLOAD)
+        return testbed.cli("connection", "top").count(b"\n") > len(devices)
+
+    eventually(has_traffic, "the traffic of all devices", TIMEOUT_SECONDS, interval=1)
     testbed.time_lines("connection top --count 10", 1, 11, "connection", "top", "--count=10")
     with testbed.timed("connection list, whole"):
         testbed.cli("connection", "list")
