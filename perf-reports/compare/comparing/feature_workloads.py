@@ -9,7 +9,7 @@ import struct
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar, cast
 
 from testkit import amqp10, protocol, remoting
 from testkit.amqp10_types import message
@@ -296,7 +296,7 @@ def amqp_1_0(testbed: Testbed, size: int) -> None:
     sender, receiver = session.sender("/queues/jobs"), session.receiver("/queues/jobs")
     with testbed.timed("send, 100 in flight", size):
         for _ in range(size // 100):
-            with corked(session.connection.socket):
+            with corked(cast(amqp10.Connection, session.connection).socket):
                 numbers = [sender.start(encoded) for _ in range(100)]
             expect([sender.outcome(number) for number in numbers], [amqp10.ACCEPTED] * 100, "the outcomes")
     with testbed.timed("receive, 100 in flight", size):
