@@ -22,7 +22,7 @@ const isMeasured = (value) => value != null;
 export const queues = (group, ...rest) => (group ? queue(group, ...rest) : queueList(...rest));
 
 function queueName({ queue: name, vhost, type, state, durability, replication }) {
-  const label = ["down", "paused"].includes(state) ? statusLabel(false, state) : ["stream", "jms"].includes(type) && type;
+  const label = ["down", "paused", "unknown"].includes(state) ? statusLabel(false, state) : ["stream", "jms"].includes(type) && type;
   const target = resourceLink({ kind: { share: "share-group", pop: "group" }[type] ?? "queue", vhost, name });
   return [target, asyncNote({ durability, replication }), label && h("small", { class: "name" }, label)];
 }

@@ -13,7 +13,7 @@ use crate::error::CliError;
 pub const RESOURCE_TOPIC: i8 = 2;
 /// The resource type of a broker in config requests.
 pub const RESOURCE_BROKER: i8 = 4;
-const RESOURCE_GROUP: i8 = 32;
+pub(crate) const RESOURCE_GROUP: i8 = 32;
 
 /// Returns all settings of the target, sorted by name. Without a specific target, it describes the broker
 /// with the lowest ID.

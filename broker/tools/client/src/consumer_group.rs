@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use broker_metadata::topic_name;
-use broker_operations::groups::Lag;
+use broker_operations::groups::{DescribeLag, Lag};
 use serde_json::{Value, json};
 use wire::kafka::consumer_group_describe::{ConsumerGroupDescribeRequest, DescribedConsumerGroup};
 use wire::kafka::describe_groups::{DescribeGroupsRequest, DescribedGroup};
@@ -17,6 +17,7 @@ use crate::cluster::{Cluster, CoordinatorType};
 use crate::connection::Connection;
 use crate::error::CliError;
 use crate::offsets::Offsets;
+use crate::operation;
 use crate::output::{self, note};
 use crate::position;
 use crate::retry::with_retries;
@@ -28,6 +29,9 @@ pub const VERSION_WITH_NAMES: i16 = 9;
 pub const ROCKETMQ: &str = "rocketmq";
 /// The first `OffsetFetch` version that accepts multiple groups (KIP-709).
 const VERSION_WITH_GROUPS: i16 = 8;
+/// The most groups, and the most bytes of their IDs, in a request for the lag of empty groups.
+const SUMMARIES_PER_REQUEST: usize = 500;
+const SUMMARY_REQUEST_BYTES: usize = 16 << 10;
 
 /// A group, as its coordinator describes it.
 pub struct Group {
@@ -153,14 +157,20 @@ impl Group {
         partitions
     }
 
-    /// Returns the topics that are assigned to a member or have a committed offset.
+    /// Returns the topics that are assigned to a member, or have a committed offset or a lag.
     pub fn topics(&self) -> BTreeSet<&str> {
         let assigned = self
             .members
             .iter()
             .flat_map(|member| &member.reported_assignment)
             .map(|(topic, _)| topic.as_str());
-        self.partitions().into_keys().map(|(topic, _)| topic.as_str()).chain(assigned).collect()
+        let measured = self.lags.iter().map(|lag| lag.topic.as_str());
+        self.partitions()
+            .into_keys()
+            .map(|(topic, _)| topic.as_str())
+            .chain(assigned)
+            .chain(measured)
+            .collect()
     }
 
     /// Returns the summary, with the lists `partitions` and `members`.
@@ -243,6 +253,43 @@ pub fn list_visible(cluster: &mut Cluster) -> Vec<ListedGroup> {
     let brokers = cluster.brokers().unwrap_or_default().into_iter();
     let list = |broker| cluster.connection_to(broker).ok()?.call(&ListGroupsRequest::default()).ok();
     brokers.filter_map(list).flat_map(|listed| listed.groups).collect()
+}
+
+/// Returns the [summaries](Group::summary) of the listed groups without members, which need only their lag. Also returns
+/// the other groups, and those that the broker has not measured.
+pub fn summarize_empty(
+    coordinator: &mut Connection,
+    listed: Vec<ListedGroup>,
+) -> (Vec<Value>, Vec<ListedGroup>) {
+    let protocol_of = |group: &ListedGroup| match &*group.group_type.to_ascii_lowercase() {
+        "classic" if *group.protocol_type != *ROCKETMQ => Some("classic"),
+        "consumer" => Some("consumer"),
+        _ => None,
+    };
+    let (empty, mut others): (Vec<_>, Vec<_>) =
+        listed.into_iter().partition(|group| *group.group_state == *"Empty" && protocol_of(group).is_some());
+    let longest = empty.iter().map(|group| group.group_id.len()).max().unwrap_or(0);
+    let (mut rows, mut is_served) = (Vec::new(), true);
+    for chunk in empty.chunks((SUMMARY_REQUEST_BYTES / (longest + 1)).clamp(1, SUMMARIES_PER_REQUEST)) {
+        let groups = chunk.iter().map(|group| group.group_id.to_string()).collect();
+        let request = DescribeLag { groups, by_partition: false };
+        let call =
+            || operation::call_on_if_supported(coordinator, &request, "measure the lag").ok().flatten();
+        let measured = is_served.then(call).flatten();
+        is_served = measured.is_some();
+        let mut lags: BTreeMap<_, _> =
+            measured.into_iter().flatten().map(|it| (it.group, it.parts)).collect();
+        for group in chunk {
+            let Some((lags, protocol)) = lags.remove(group.group_id.as_str()).zip(protocol_of(group)) else {
+                others.push(group.clone());
+                continue;
+            };
+            let (id, state) = (group.group_id.clone(), group.group_state.clone());
+            let (members, committed, metadata) = Default::default();
+            rows.push(Group { id, protocol, state, members, committed, metadata, lags }.summary());
+        }
+    }
+    (rows, others)
 }
 
 /// Returns the error for a group that does not exist, with the nearest ID or else the `advice`.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use broker_operations::inventory::{ListQueues, Queue};
 use broker_operations::{Operation, Page, Paged, from_json, to_json};
 use serde_json::Value;
 use wire::kafka::management::{ManagementRequest, OPERATION_METHOD};
@@ -50,10 +51,10 @@ pub fn list<O: Paged>(request: O, purpose: &str) -> Result<Vec<O::Item>, CliErro
 }
 
 /// Calls `fetch` for each page of a list, and returns all items. Nodes that did not respond are reported.
-pub fn collect_pages<O: Paged>(
+pub fn collect_pages<O: Paged, T>(
     mut request: O,
-    mut fetch: impl FnMut(&O) -> Result<Page<O::Item>, CliError>,
-) -> Result<Vec<O::Item>, CliError> {
+    mut fetch: impl FnMut(&O) -> Result<Page<T>, CliError>,
+) -> Result<Vec<T>, CliError> {
     let (mut items, mut missing) = (Vec::new(), BTreeSet::new());
     loop {
         let page = fetch(&request)?;
@@ -63,6 +64,28 @@ pub fn collect_pages<O: Paged>(
         let Some(next) = page.next else { return Ok(items) };
         request.continue_after(next);
     }
+}
+
+/// Returns up to `request.limit` AMQP queues, in the JSON form of [`Queue`](broker_operations::inventory::Queue).
+/// There are none if the broker is not Corelane.
+pub fn amqp_queue_rows(connection: &mut Connection, request: ListQueues) -> Result<Vec<Value>, CliError> {
+    let mut left = request.limit.unwrap_or(usize::MAX);
+    collect_pages(request, |request| {
+        let fetch = (left > 0)
+            .then(|| call_json(connection, ListQueues::NAME, &to_json(request), "list the AMQP queues"));
+        let Some(mut page) = fetch.transpose()?.flatten() else { return Ok(Page::last(Vec::new())) };
+        // Decoding the items would copy each of them.
+        let items =
+            page.get_mut("items").and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default();
+        left = left.saturating_sub(items.len());
+        Ok(Page { items, ..from_json(page).map_err(|error| malformed(ListQueues::NAME, &error))? })
+    })
+}
+
+/// Like [`amqp_queue_rows`], but decodes them.
+pub fn amqp_queues(connection: &mut Connection, request: ListQueues) -> Result<Vec<Queue>, CliError> {
+    from_json(amqp_queue_rows(connection, request)?.into())
+        .map_err(|error| malformed(ListQueues::NAME, &error))
 }
 
 /// Reports each node that did not respond. `consequence` completes the phrase "so ...".

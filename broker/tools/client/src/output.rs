@@ -6,6 +6,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::io::{IsTerminal as _, Write as _, stdin, stdout};
+use std::iter::repeat_n;
 
 use serde_json::{Value, json};
 
@@ -86,6 +87,19 @@ pub fn list(rows: Vec<Value>, columns: &[&str]) -> Result<(), CliError> {
         note("no results");
     }
     print(&rows.into(), |rows| table(rows, columns))
+}
+
+/// Sorts by a column of numbers or of texts. Missing values are the lowest.
+pub fn sort_rows(rows: &mut [Value], column: &str, is_reversed: bool) {
+    let key = |row: &Value| {
+        let value = &row[column];
+        (value.as_f64().map(|number| (number * 1e3) as i128), value.as_str().map(str::to_owned))
+    };
+    if is_reversed {
+        rows.sort_by_cached_key(|row| std::cmp::Reverse(key(row)));
+    } else {
+        rows.sort_by_cached_key(key);
+    }
 }
 
 /// Prints a [`list`] page by page, so that its rows need not all be in memory.
@@ -192,8 +206,10 @@ pub fn table(rows: &Value, columns: &[&str]) -> String {
 
 /// Renders members of one object, each on a line after its heading.
 pub fn fields(object: &Value, keys: &[&str]) -> String {
-    let width = keys.iter().map(|key| heading(key).len()).max().unwrap_or(0);
-    keys.iter().map(|key| format!("{:width$}{GAP}", heading(key)) + &cell(key, &object[key]) + "\n").collect()
+    let headings: Vec<_> = keys.iter().map(|key| heading(key)).collect();
+    let width = headings.iter().map(String::len).max().unwrap_or(0);
+    let lines = keys.iter().zip(headings);
+    lines.map(|(key, heading)| format!("{heading:width$}{GAP}") + &cell(key, &object[key]) + "\n").collect()
 }
 
 /// Joins the non-empty sections with blank lines.
@@ -266,21 +282,28 @@ fn render_table(rows: &[Value], columns: &[&str], width: usize) -> String {
         let Some(column) = shrinkable.max_by_key(|column| widths[*column]) else { break };
         widths[column] -= 1;
     }
-    let fit = |(column, text): (usize, &String)| match widths[column].checked_sub(text.chars().count()) {
-        Some(spare) if has_numbers[column] => " ".repeat(spare) + text,
-        Some(spare) => text.clone() + &" ".repeat(spare),
-        // Elide the middle, because IDs and addresses usually differ at the end.
-        None => {
-            let (chars, end): (Vec<char>, _) = (text.chars().collect(), widths[column] / 2);
-            chars[..widths[column] - end - 1]
-                .iter()
-                .chain(&['…'])
-                .chain(&chars[chars.len() - end..])
-                .collect()
+    let mut table = String::new();
+    for cells in &lines {
+        let start = table.len();
+        for (column, text) in cells.iter().enumerate() {
+            if let Some(spare) = widths[column].checked_sub(text.chars().count()) {
+                let before = if has_numbers[column] { spare } else { 0 };
+                table.extend(repeat_n(' ', before));
+                table += text;
+                table.extend(repeat_n(' ', spare - before));
+            } else {
+                // Elide the middle, because IDs and addresses usually differ at the end.
+                let (chars, end): (Vec<char>, _) = (text.chars().collect(), widths[column] / 2);
+                table.extend(
+                    chars[..widths[column] - end - 1].iter().chain(&['…']).chain(&chars[chars.len() - end..]),
+                );
+            }
+            table += GAP;
         }
-    };
-    let line = |cells: &Vec<String>| cells.iter().enumerate().map(fit).collect::<Vec<_>>().join(GAP);
-    lines.iter().map(|cells| line(cells).trim_end().to_owned() + "\n").collect()
+        table.truncate(start + table[start..].trim_end().len());
+        table.push('\n');
+    }
+    table
 }
 
 /// Returns the column heading for a JSON key.

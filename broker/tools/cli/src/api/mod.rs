@@ -51,7 +51,7 @@ pub(crate) fn serve(
     // The name of a failed login may be a password that was typed into the wrong field.
     let user = user.filter(|_| response.status != 401);
     let head = json!({ "status": response.status, "headers": response.headers, "user": user });
-    output::write(format!("{head}\n{}\n", response.body).as_bytes())
+    output::write(format!("{head}\n{}\n", response.text()).as_bytes())
 }
 
 /// Converts the `Authorization` header into a SASL login. A password uses the mechanism in the header `Sasl-Mechanism`,

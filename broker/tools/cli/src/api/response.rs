@@ -26,12 +26,24 @@ pub(super) const FAILURES: [(u16, &str, &str); 8] = [
 pub(super) struct Response {
     pub(super) status: u16,
     pub(super) headers: Map<String, Value>,
-    pub(super) body: Value,
+    body: Value,
+    /// The JSON text of the member `items`, which the body gets without parsing it.
+    items: Option<String>,
 }
 
 impl Response {
     pub(super) fn new(status: u16, body: Value) -> Self {
-        Self { status, headers: Map::new(), body }
+        Self { status, headers: Map::new(), body, items: None }
+    }
+
+    /// Returns the body as JSON text.
+    pub(super) fn text(&self) -> String {
+        let body = self.body.to_string();
+        match &self.items {
+            None => body,
+            Some(items) if body == "{}" => format!("{{\"items\":{items}}}"),
+            Some(items) => format!("{{\"items\":{items},{}", &body[1..]),
+        }
     }
 
     /// Returns one of the [`FAILURES`].
@@ -57,13 +69,17 @@ impl Response {
         notes: Vec<String>,
         outcome: Result<(), CliError>,
     ) -> Self {
-        let mut body = merge(printed);
+        let items = std::str::from_utf8(printed).ok().and_then(|text| text.strip_suffix('\n'));
+        let items = items.filter(|text| {
+            outcome.is_ok() && text.starts_with('[') && !printed[..text.len()].contains(&b'\n')
+        });
+        let mut body = if items.is_some() { Map::new() } else { merge(printed) };
         if !notes.is_empty() {
             body.insert("warnings".to_owned(), notes.into());
         }
         match outcome {
             Ok(()) | Err(CliError::Unhealthy { verdict: Verdict::Degraded, .. }) => {
-                Self::new(success, body.into())
+                Self { items: items.map(str::to_owned), ..Self::new(success, body.into()) }
             }
             Err(error) => {
                 let mut response = Self::failure(status_of(&error), error.cause());

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use broker_client::cluster::{Cluster, IfMissing};
+use broker_client::cluster::{Cluster, IfMissing, node_status};
 use broker_client::connection::Connection;
 use broker_client::consumer_group::{
     Group, ROCKETMQ, VERSION_WITH_NAMES, committed_offsets, coordinator, describe_groups, find, list_visible,
-    not_found,
+    not_found, summarize_empty,
 };
 use broker_client::error::CliError;
 use broker_client::offsets::Offsets;
@@ -68,22 +68,40 @@ pub(crate) fn run(command: &GroupCommand) -> Result<(), CliError> {
 
 /// Prints the groups of all brokers that respond, then returns the first broker error.
 fn list(cluster: &mut Cluster) -> Result<(), CliError> {
-    let (found, outcome) = describe_all(cluster, |coordinator, listed| {
-        let ids = |is_shared: bool| {
-            let groups =
-                listed.iter().filter(|group| group.group_type.eq_ignore_ascii_case(GROUP_TYPE) == is_shared);
-            groups.map(|group| group.group_id.clone()).collect::<Vec<_>>()
-        };
-        Ok(vec![(describe_groups(coordinator, &ids(false))?, ShareGroup::fetch(coordinator, &ids(true))?)])
+    note_if_stale(cluster);
+    let (found, outcome) = list_each(cluster, |coordinator, listed| {
+        let ((mut rows, others), mut groups) = (summarize_empty(coordinator, listed), Vec::new());
+        for listed in others.chunks(GROUPS_PER_REQUEST) {
+            let ids = |is_shared: bool| {
+                let groups = listed
+                    .iter()
+                    .filter(|group| group.group_type.eq_ignore_ascii_case(GROUP_TYPE) == is_shared);
+                groups.map(|group| group.group_id.clone()).collect::<Vec<_>>()
+            };
+            groups.extend(describe_groups(coordinator, &ids(false))?);
+            rows.extend(ShareGroup::fetch(coordinator, &ids(true))?.iter().map(ShareGroup::summary));
+        }
+        Ok(vec![(groups, rows)])
     })?;
-    let (groups, shared): (Vec<_>, Vec<_>) = found.into_iter().unzip();
-    let mut groups: Vec<_> = groups.into_iter().flatten().collect();
+    let (mut groups, mut rows) = (Vec::new(), Vec::new());
+    for (mut described, mut summaries) in found {
+        groups.append(&mut described);
+        rows.append(&mut summaries);
+    }
     group_lag::fill(cluster, &mut groups, false)?;
-    let mut rows: Vec<_> = groups.iter().map(Group::summary).collect();
-    rows.extend(shared.iter().flatten().map(ShareGroup::summary));
-    rows.sort_by(|a, b| a["group"].as_str().cmp(&b["group"].as_str()));
+    rows.extend(groups.iter().map(Group::summary));
+    output::sort_rows(&mut rows, "group", false);
     output::list(rows, &["group", "state", "protocol", "members", "lag", "lag_seconds", "topics"])
         .and(outcome)
+}
+
+/// Says so if the broker has no controller, because the leaders that it knows may have been replaced.
+pub(super) fn note_if_stale(cluster: &mut Cluster) {
+    if node_status(cluster.bootstrap()).ok().flatten().is_some_and(|status| !status.has_controller) {
+        output::note(
+            "this broker has no controller, so figures are unknown or may be stale; see `corelane status`",
+        );
+    }
 }
 
 /// Lists the groups of each broker and passes them to `describe` in chunks. Returns the results of the brokers
@@ -91,6 +109,20 @@ fn list(cluster: &mut Cluster) -> Result<(), CliError> {
 pub(crate) fn describe_all<T>(
     cluster: &mut Cluster,
     describe: impl Fn(&mut Connection, &[ListedGroup]) -> Result<Vec<T>, CliError>,
+) -> Result<(Vec<T>, Result<(), CliError>), CliError> {
+    list_each(cluster, |coordinator, listed| {
+        let mut described = Vec::new();
+        for listed in listed.chunks(GROUPS_PER_REQUEST) {
+            described.extend(describe(coordinator, listed)?);
+        }
+        Ok(described)
+    })
+}
+
+/// Like [`describe_all`], but passes all groups of a broker at once.
+fn list_each<T>(
+    cluster: &mut Cluster,
+    describe: impl Fn(&mut Connection, Vec<ListedGroup>) -> Result<Vec<T>, CliError>,
 ) -> Result<(Vec<T>, Result<(), CliError>), CliError> {
     let (mut groups, mut outcome) = (Vec::new(), Ok(()));
     for broker in cluster.brokers()? {
@@ -103,10 +135,9 @@ pub(crate) fn describe_all<T>(
                 listed.error_code,
                 None,
             )?;
-            let chunks = listed.groups.chunks(GROUPS_PER_REQUEST);
-            chunks.map(|listed| describe(connection, listed)).collect::<Result<Vec<_>, _>>()
+            describe(connection, listed.groups)
         });
-        outcome = outcome.and(found.map(|found| groups.extend(found.into_iter().flatten())));
+        outcome = outcome.and(found.map(|found| groups.extend(found)));
     }
     Ok((groups, outcome))
 }

@@ -12,25 +12,10 @@ pub(crate) mod topic_usage;
 use broker_client::connection::Connection;
 use broker_client::error::CliError;
 use broker_client::output::sanitize;
-use broker_operations::inventory::{ListQueues, Queue};
+use broker_operations::Reference;
 use broker_operations::mqtt::{FindSessions, FoundSessions};
-use broker_operations::{Page, Reference};
 
 use crate::operation;
-
-/// Returns the AMQP queues that `request` selects and that the user may see. Kafka has none.
-/// If `request` has a `limit`, no further page is requested after that many queues.
-pub(crate) fn amqp_queues(connection: &mut Connection, request: ListQueues) -> Result<Vec<Queue>, CliError> {
-    let mut left = request.limit.unwrap_or(usize::MAX);
-    operation::collect_pages(request, |request| {
-        if left == 0 || !operation::is_supported(connection)? {
-            return Ok(Page::last(Vec::new()));
-        }
-        let page = operation::call_on(connection, request, "list the AMQP queues")?;
-        left = left.saturating_sub(page.items.len());
-        Ok(page)
-    })
-}
 
 /// Searches the MQTT sessions. Callers check `may_list_sessions` first, so that the audit log gets no denial.
 fn find_sessions(connection: &mut Connection, request: &FindSessions) -> Result<FoundSessions, CliError> {

@@ -9,11 +9,11 @@ use broker_client::args::ConfirmArgs;
 use broker_client::cluster::{Cluster, IfMissing, PAGE_PARTITIONS};
 use broker_client::configs::{self, RESOURCE_TOPIC, config_target};
 use broker_client::error::CliError;
-use broker_client::interrupt;
 use broker_client::offsets::{Bounds, TOPICS_PER_REQUEST};
 use broker_client::output::{self, note, pluralize};
 use broker_client::position::{self, Position, Target};
 use broker_client::retry::{RETRY_TIMEOUT, RetryState};
+use broker_client::{interrupt, operation};
 use broker_command_line::CommandLine;
 use broker_metadata::view_topic::{VIEW_FILTER, VIEW_SOURCE};
 use broker_operations::inventory::{ListQueues, Queue, TopicRange};
@@ -28,12 +28,14 @@ use wire::kafka::describe_configs::{
 use wire::kafka::metadata::{ListingRequest, MetadataResponsePartition, MetadataResponseTopic};
 use wire::kafka::{ErrorCode, Request as _, Str};
 
-use super::inventory::{self, topic_usage};
+use super::inventory::topic_usage;
 use super::partition_figures::PartitionFigures;
 use super::{config, protection, remote};
 use crate::args::{CreateTopicArgs, TopicCommand};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// The partitions that the first page of a short list has beyond one per topic. Each further page is larger.
+const SPARE_PARTITIONS: usize = 500;
 const NOT_TRIMMABLE: &str = "the topic's cleanup.policy does not include delete";
 const ASYNC_NOTE: &str = "durability=async: records are acknowledged before they are synced\n";
 const ASYNC_REPLICATION_NOTE: &str =
@@ -149,7 +151,7 @@ fn list(
 ) -> Result<(), CliError> {
     let (mut cluster, mut rows) = (Cluster::connect_for_listing()?, output::PagedList::default());
     let mut listing = ListingRequest {
-        partitions_max: PAGE_PARTITIONS,
+        partitions_max: count.saturating_add(SPARE_PARTITIONS).min(PAGE_PARTITIONS as usize) as i32,
         first_name: after.into(),
         name_contains: text.into(),
         ..Default::default()
@@ -170,6 +172,7 @@ fn list(
             output::write(lines.collect::<String>().as_bytes())?;
         }
         listing.first_name = page.listing.next_name;
+        listing.partitions_max = (4 * listing.partitions_max).min(PAGE_PARTITIONS);
         if count == 0 || listing.first_name.is_empty() {
             return rows.finish();
         }
@@ -298,7 +301,7 @@ fn queues_by_topic(
     let [first, last] = [first, last].map(|topic| name_of(topic).to_string());
     let topics = Some(TopicRange { first, last, text: text.to_owned() });
     let request = ListQueues { topics, names_only: true, ..ListQueues::default() };
-    for queue in inventory::amqp_queues(cluster.bootstrap(), request)? {
+    for queue in operation::amqp_queues(cluster.bootstrap(), request)? {
         if let Some(topic) = queue.topic.clone() {
             queues.entry(topic).or_default().push(queue);
         }

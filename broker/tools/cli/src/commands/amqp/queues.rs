@@ -15,7 +15,6 @@ use super::kinds::QUEUE;
 use super::{Result, entities, messages, remove, routes, show};
 use crate::args::amqp::entities::{ArgumentArgs, DeclareArgs};
 use crate::args::queues::{AmqpQueueOptions, CreateQueueArgs, ReadArgs};
-use crate::commands::inventory;
 
 /// The highest priority of a JMS message.
 const JMS_PRIORITY_MAX: u8 = 9;
@@ -198,7 +197,7 @@ fn dead_letter(message: &Value, source: &str, queue: &str) -> Option<Value> {
 fn warn_of_unrelated_topic(api: &mut Api<'_>, name: &str) {
     let vhost = Some(api.vhost().to_owned());
     let request = ListQueues { vhost, text: name.to_owned(), names_only: true, ..ListQueues::default() };
-    let queues = inventory::amqp_queues(api.connection, request).unwrap_or_default();
+    let queues = operation::amqp_queues(api.connection, request).unwrap_or_default();
     if let Some(topic) = queues.into_iter().find(|it| it.queue == name).and_then(|it| it.unrelated_topic) {
         output::note(&format!(
             "warning: the queue does not receive the records of the existing topic {topic}; to consume them, delete the \

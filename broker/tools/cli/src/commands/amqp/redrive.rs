@@ -18,7 +18,6 @@ use serde_json::{Value, json};
 use super::api::Api;
 use super::kinds::QUEUE;
 use super::{Result, queues, show};
-use crate::commands::inventory;
 
 /// The number of steps per second over which `--rate` is spread.
 const STEPS_PER_SECOND: u64 = 10;
@@ -66,8 +65,10 @@ pub(crate) fn run(args: &RedriveArgs) -> Result {
 fn with_queues_for_topics(args: &RedriveArgs) -> Result<Option<RedriveArgs>> {
     let Some(from) = &args.from else { return Ok(None) };
     let mut connection = Connection::open(client_settings::server())?;
-    let queues =
-        inventory::amqp_queues(&mut connection, ListQueues { names_only: true, ..ListQueues::default() })?;
+    let queues = broker_client::operation::amqp_queues(
+        &mut connection,
+        ListQueues { names_only: true, ..ListQueues::default() },
+    )?;
     let queue_of = |topic: &str| {
         let queue = queues.iter().find(|queue| queue.topic.as_deref() == Some(topic) && queue.owns_topic)?;
         Some((queue.vhost.as_str(), queue.queue.as_str()))

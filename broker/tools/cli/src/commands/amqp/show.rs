@@ -49,6 +49,9 @@ pub(super) fn describe_queue(api: &mut Api<'_>, name: &str, history: &Value) -> 
     let target = api.object(&QUEUE, name)?;
     let queue = api.get(&target)?;
     note_missing_nodes([&queue]);
+    if queue["stale"] == true {
+        note("this broker has no controller, so the figures may be stale; see `corelane status`");
+    }
     let mut description = row(QUEUE.fields(), &queue);
     description["protocol"] = "amqp".into();
     if description["dead_letter_queue"].is_null() {
