@@ -372,6 +372,8 @@ pub const RATE_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5)
 pub const REPORT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 /// How long the claim of a container ID waits for a node that is not fenced. It is below the time limit of a handshake.
 pub(crate) const CLAIM_TIMEOUT: Duration = Duration::from_secs(6);
+/// The number of queues in one report.
+pub(crate) const REPORT_PARTS_MAX: usize = 1_000;
 /// The number of queues that one report loads at a time.
 pub const REPORT_LOADS_MAX: usize = 64;
 

@@ -421,7 +421,7 @@ impl MetadataImage {
 
     /// Returns the logs of the changes to the topics, and to the stored queues.
     pub fn change_logs(&self) -> [&ChangeLog; 2] {
-        [&self.topics.changes, &self.topics.changes /*PENDING*/]
+        [&self.topics.changes, &self.messaging.queue_changes]
     }
 
     /// Returns the local node's shard count.

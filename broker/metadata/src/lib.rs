@@ -9,6 +9,7 @@ pub mod access;
 mod accounting;
 pub mod acls;
 pub mod apply;
+pub mod change_log;
 pub mod client_quotas;
 pub mod creators;
 pub mod describe;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use rpds::{StackSync, VectorSync};
 use wire::kafka::{Str, Uuid};
 
+use crate::change_log::ChangeLog;
 use crate::image::Topic;
 use crate::persistent_map::PersistentMap;
 use crate::topic_name;
@@ -25,6 +26,7 @@ pub(crate) struct TopicTable {
     by_name_hash: PersistentMap<(u32, u32), ()>,
     hasher: RandomState,
     ordered: PersistentMap<Str, u32>,
+    pub(crate) changes: ChangeLog,
 }
 
 impl TopicTable {
@@ -36,6 +38,7 @@ impl TopicTable {
             by_name_hash: PersistentMap::new(),
             hasher: RandomState::new(),
             ordered: PersistentMap::new(),
+            changes: ChangeLog::default(),
         }
     }
 
@@ -75,6 +78,7 @@ impl TopicTable {
 
     /// Adds a topic, or replaces and returns the one that has the same id.
     pub(crate) fn insert(&mut self, topic: Arc<Topic>) -> Option<Arc<Topic>> {
+        self.changes.record(topic.id);
         if let Some(&position) = self.by_id.get(&id_key(&topic.id)) {
             let before = self.at(position).cloned();
             assert!(before.as_ref().is_some_and(|before| before.name == topic.name), "a topic was renamed");
@@ -97,6 +101,7 @@ impl TopicTable {
     /// Removes and returns the topic with this id.
     pub(crate) fn remove(&mut self, id: &Uuid) -> Option<Arc<Topic>> {
         let position = self.by_id.remove(&id_key(id))?;
+        self.changes.record(*id);
         let topic = Arc::clone(self.at(position)?);
         self.by_name_hash.remove(&(self.hash(&topic.name), position));
         self.ordered.remove(&topic.name);

@@ -111,6 +111,10 @@ pub const RESTORED_READERS: Gate = Gate {
 pub const SINGLE_REDRIVES: Gate =
     Gate { version: 28, feature: "Reviving a single record", is_used_by: |_| false };
 
+/// The call that asks a shard for the sums of its AMQP queues.
+pub const QUEUE_SUMS: Gate =
+    Gate { version: 28, feature: "Summing queues on their shards", is_used_by: |_| false };
+
 /// The features that are newer than [`OLDEST`].
 const GATES: &[Gate] = &[
     USER_INCARNATIONS,
@@ -125,6 +129,7 @@ const GATES: &[Gate] = &[
     REJECTED_DELAYS,
     PROTECTION,
     RESTORED_READERS,
+    QUEUE_SUMS,
     SINGLE_REDRIVES,
     #[cfg(any(test, feature = "test-support"))]
     Gate {

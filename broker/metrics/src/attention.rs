@@ -375,7 +375,8 @@ impl Report {
     }
 }
 
-fn rank(may_wait: bool, messages: u64) -> (bool, u64) {
+/// Returns the order in which a report keeps backlogs, the highest first.
+pub fn rank(may_wait: bool, messages: u64) -> (bool, u64) {
     (messages > 0 && !may_wait, messages)
 }
 

@@ -2,10 +2,11 @@
 //! virtual host and name.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::time::Duration;
 
+use reactor::Instant;
 use wire::kafka::Str;
 
 use crate::GROUP_LABEL_BYTES_MAX;
@@ -65,6 +66,17 @@ pub struct QueueReport {
     pub new_events: QueueEvents,
 }
 
+/// A [`QueueReport`] from a shard that reports only the queues that have changed. The number identifies the queue.
+#[derive(Debug)]
+pub enum QueueUpdate {
+    /// A report for the current round.
+    Active(QueueReport),
+    /// A report that stands until the queue wakes. Only its age grows.
+    Resting(u64, QueueReport),
+    /// Withdraws the report of a resting queue.
+    Woken(u64, QueueName),
+}
+
 /// The series that a node exports.
 #[derive(Debug, Default)]
 pub struct QueueSeries {
@@ -81,14 +93,23 @@ pub struct QueueSeries {
 #[derive(Debug, Default)]
 pub struct QueueTotals {
     totals: BTreeMap<QueueName, Total>,
+    /// The totals that may be exported, by their [`Total::rank`].
+    ranked: BTreeSet<(Reverse<u64>, QueueName)>,
+    /// The totals that the current round must visit. The others have only resting queues.
+    changed: BTreeSet<QueueName>,
 }
 
 #[derive(Debug, Default)]
 struct Total {
-    gauges: QueueGauges,
+    /// The sum of the active queues that have been reported in the current round, if there are any.
+    reported: Option<QueueGauges>,
+    /// The sum of the active queues in the last round.
+    active: QueueGauges,
+    /// The resting queues, each with the time of its report.
+    resting: Vec<(u64, QueueGauges, Instant)>,
     events: QueueEvents,
-    /// Whether a queue has been reported in the current round.
-    is_reported: bool,
+    /// The number of records that were unfinished or dead in the last round, which decides whether the series are exported.
+    rank: u64,
     /// The time since a queue was last reported.
     absent_for: Duration,
 }
@@ -110,54 +131,87 @@ impl QueueGauges {
 }
 
 impl Total {
-    /// Returns the number of records that are unfinished or were not processed, which decides whether the
-    /// series are exported.
-    fn rank(&self) -> u64 {
-        let QueueGauges { ready, in_flight, in_backoff, blocked, dead_letters_waiting, dead, .. } =
-            self.gauges;
-        ready + in_flight + in_backoff + blocked + dead_letters_waiting + dead
+    fn gauges(&self) -> QueueGauges {
+        let mut sum = self.active;
+        for (_, gauges, since) in &self.resting {
+            let rested_ms = if gauges.oldest_age_ms > 0 { since.elapsed().as_millis() as u64 } else { 0 };
+            sum.add(&QueueGauges { oldest_age_ms: gauges.oldest_age_ms + rested_ms, ..*gauges });
+        }
+        sum
     }
 }
 
 impl QueueTotals {
     /// Adds a report to the current round.
     pub fn add(&mut self, report: QueueReport) {
-        let total = self.totals.entry(report.name).or_default();
-        total.gauges.add(&report.gauges);
-        total.events.iter_mut().zip(report.new_events).for_each(|(sum, new)| *sum += new);
-        total.is_reported = true;
+        self.change(report.name, report.new_events).reported.get_or_insert_default().add(&report.gauges);
+    }
+
+    /// Applies an update in the current round.
+    pub fn update(&mut self, update: QueueUpdate) {
+        match update {
+            QueueUpdate::Active(report) => self.add(report),
+            QueueUpdate::Resting(id, QueueReport { name, gauges, new_events }) => {
+                let resting = &mut self.change(name, new_events).resting;
+                // Most totals have one queue.
+                resting.reserve_exact(1);
+                resting.push((id, gauges, reactor::now()));
+            }
+            QueueUpdate::Woken(id, name) => {
+                self.change(name, QueueEvents::default()).resting.retain(|(other, ..)| *other != id);
+            }
+        }
+    }
+
+    /// Returns whether there is no queue, and no series lingers.
+    pub fn is_empty(&self) -> bool {
+        self.totals.is_empty()
     }
 
     /// Ends a round that began `elapsed` ago, and returns the series of the `limit` groups and topics with the
     /// most records that are unfinished or dead. At most `limit` of them linger without a queue.
     pub async fn finish_round(&mut self, elapsed: Duration, limit: usize) -> QueueSeries {
-        let (mut largest, mut lingering) = (BTreeMap::new(), 0);
-        for (name, mut total) in take(&mut self.totals) {
+        let mut lingering = 0;
+        for name in take(&mut self.changed) {
             reactor::yield_if_needed().await;
-            if take(&mut total.is_reported) {
+            let Some(total) = self.totals.get_mut(&name) else { continue };
+            self.ranked.remove(&(Reverse(total.rank), name.clone()));
+            let reported = total.reported.take();
+            if reported.is_some() || !total.resting.is_empty() {
                 total.absent_for = Duration::ZERO;
             } else {
                 total.absent_for += elapsed;
                 if total.absent_for > SERIES_LINGER || lingering == limit {
+                    self.totals.remove(&name);
                     continue;
                 }
                 lingering += 1;
             }
+            total.active = reported.unwrap_or_default();
+            let QueueGauges { ready, in_flight, in_backoff, blocked, dead_letters_waiting, dead, .. } =
+                total.gauges();
+            total.rank = ready + in_flight + in_backoff + blocked + dead_letters_waiting + dead;
             if name.0.len() <= GROUP_LABEL_BYTES_MAX {
-                largest.insert((Reverse(total.rank()), name.clone()), (total.gauges, total.events));
-                if largest.len() > limit {
-                    largest.pop_last();
-                }
+                self.ranked.insert((Reverse(total.rank), name.clone()));
             }
-            self.totals.insert(name, Total { gauges: QueueGauges::default(), ..total });
+            if reported.is_some() || total.resting.is_empty() {
+                self.changed.insert(name);
+            }
         }
-        QueueSeries {
-            omitted: (self.totals.len() - largest.len()) as u64,
-            exported: largest
-                .into_iter()
-                .map(|((_, name), (gauges, events))| (name, gauges, events))
-                .collect(),
+        let mut exported = Vec::new();
+        for (_, name) in self.ranked.iter().take(limit) {
+            let total = &self.totals[name];
+            exported.push((name.clone(), total.gauges(), total.events));
+            reactor::yield_if_needed().await;
         }
+        QueueSeries { omitted: (self.totals.len() - exported.len()) as u64, exported }
+    }
+
+    fn change(&mut self, name: QueueName, new_events: QueueEvents) -> &mut Total {
+        self.changed.insert(name.clone());
+        let total = self.totals.entry(name).or_default();
+        total.events.iter_mut().zip(new_events).for_each(|(sum, new)| *sum += new);
+        total
     }
 }
 
@@ -197,6 +251,25 @@ mod tests {
         assert_eq!(round(totals, SECOND, &[("g", 2, 5)]).0, [("g".into(), 2, 35)]);
         assert_eq!(round(totals, SERIES_LINGER, &[]).0, [("g".into(), 0, 35)]);
         assert_eq!(round(totals, SECOND, &[]), (vec![], 0));
+    }
+
+    #[test]
+    fn resting_queue_is_exported_without_a_visit_until_it_wakes() {
+        let run = || async {
+            let (mut totals, name) = (QueueTotals::default(), QueueName::default());
+            let gauges = QueueGauges { ready: 3, ..QueueGauges::default() };
+            let report = QueueReport { name: name.clone(), gauges, new_events: QueueEvents::default() };
+            totals.update(QueueUpdate::Resting(7, report));
+            for _ in 0..3 {
+                assert_eq!(totals.finish_round(SERIES_LINGER, 2).await.exported[0].1, gauges);
+                assert!(totals.changed.is_empty());
+            }
+            totals.update(QueueUpdate::Woken(7, name));
+            assert_eq!(totals.finish_round(SECOND, 2).await.exported[0].1.ready, 0);
+            totals.finish_round(SERIES_LINGER, 2).await;
+            assert!(totals.is_empty() && totals.ranked.is_empty());
+        };
+        reactor::Builder::new("test").run(run).unwrap();
     }
 
     #[test]

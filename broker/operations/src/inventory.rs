@@ -116,10 +116,10 @@ pub struct Queue {
     pub figures: Option<QueueFigures>,
 }
 
-/// The state of an AMQP queue. The numbers are `None` while it is down.
+/// The state of an AMQP queue. The numbers are `None` while it is `down` or `unknown`.
 #[derive(Serialize, Deserialize)]
 pub struct QueueFigures {
-    /// `running`, `down`, or `paused` if the queue works but its dead letters wait for a paused forward.
+    /// `running`, `down`, `unknown` if the broker has no controller, or `paused` if the queue works but its dead letters wait for a paused forward.
     pub state: String,
     /// How durably the queue stores a message before it confirms it.
     pub durability: String,

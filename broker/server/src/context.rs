@@ -186,6 +186,13 @@ impl Context {
         self.replica_manager.as_ref().is_some_and(|replica_manager| replica_manager.is_isolated())
     }
 
+    /// Returns whether this node is standalone, or in contact with a controller. If not, the partitions that it leads
+    /// may have other leaders.
+    pub fn has_controller(&self) -> bool {
+        !self.is_isolated()
+            && self.replica_manager.as_ref().is_none_or(|manager| manager.controller().is_some())
+    }
+
     /// Returns whether this node has lost contact with replicas that may have elected another leader for
     /// `partition`.
     pub fn may_be_replaced(&self, partition: &Partition) -> bool {

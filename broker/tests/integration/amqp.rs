@@ -5,6 +5,7 @@ mod anonymous;
 mod consumers;
 mod definitions;
 mod delays;
+mod listings;
 mod message_size;
 mod oauth;
 mod partition_shares;

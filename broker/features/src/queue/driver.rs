@@ -28,7 +28,7 @@ pub(super) struct DriverRules {
     pub(super) sends_dead_letters: bool,
     /// Whether the owner finishes the expired and hidden records at the head without waiting for a consumer.
     pub(super) checks_head: bool,
-    /// Whether the owner may stop its periodic maintenance until the queue's next write.
+    /// Whether the owner may stop its periodic maintenance until the next write, record or change of the metadata.
     pub(super) may_idle: bool,
     /// Whether the owner reports the queue's metrics, and what needs attention. Otherwise the driver does.
     pub(super) reports_metrics: bool,
@@ -50,7 +50,7 @@ const SHARE: DriverRules = DriverRules {
     is_listed: true,
     sends_dead_letters: true,
     checks_head: true,
-    may_idle: false,
+    may_idle: true,
     reports_metrics: true,
     subject_kind: SubjectKind::ShareGroup,
     pauses_for_handover: true,

@@ -40,8 +40,14 @@ pub(super) struct Meter {
     closed_events: Rc<ClosedEvents>,
 }
 
-/// Starts the tasks that collect the metrics of this shard's queues.
+/// Starts the tasks that collect the metrics of this shard's queues, and that wake their owners.
 pub(crate) fn spawn(features: &Rc<Features>) {
+    reactor::spawn(
+        Priority::Background,
+        "queue-settings",
+        super::owner::follow_settings(Rc::clone(features)),
+    )
+    .detach();
     reactor::spawn(Priority::Background, "queue-ages", measure_ages(Rc::clone(features))).detach();
     if features.context.shard.index == MONITOR_SHARD {
         reactor::spawn(Priority::Background, "queue-metrics", collect(Rc::clone(features))).detach();
@@ -163,7 +169,7 @@ async fn measure_ages(features: Rc<Features>) {
 
 /// Visits the open queues of this shard's share and POP groups, except standbys, which should have no consumers.
 pub(super) async fn for_each_queue(features: &Features, mut visit: impl AsyncFnMut(&Queue)) {
-    let owners: Vec<_> = features.queues.owners.borrow().values().cloned().collect();
+    let owners = features.queues.group_owners();
     for queue in owners.iter().flat_map(|owner| owner.queues()) {
         if queue.check_open().is_ok()
             && queue.driver.rules().reports_metrics

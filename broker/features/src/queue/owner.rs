@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use broker_queue::limits::TOMBSTONE_LIFETIME_MS;
 use broker_queue::{Clock, DecodeError, LogEpoch, Stamp, StateEncoder, StoredState, Tombstone};
+use broker_server::yielding;
 use broker_shard::PartitionId;
 use broker_shard::partition::{Leadership, Partition, Role};
 use bytes::Bytes;
@@ -152,6 +153,10 @@ impl Owner {
         machine.skip_unread_below(self.deleted_end());
         let (partition, journal) = (Rc::clone(&self.partition), Rc::clone(&self.journal));
         let queue = Queue::new(features, group.detached(), partition, journal, machine);
+        if !queue.driver.rules().follows_definition {
+            features.queues.with_groups.borrow_mut().insert(self.partition.id);
+            self.journal.schedule_maintenance(tick_within_ms(MAINTENANCE_INTERVAL_MS));
+        }
         self.tombstones.borrow_mut().remove(group);
         self.queues.borrow_mut().insert(queue.name.clone(), Rc::clone(&queue)).inspect(|old| old.close());
         queue
@@ -181,6 +186,9 @@ impl Owner {
         let mut owners = features.queues.owners.borrow_mut();
         if owners.get(&self.partition.id).is_some_and(|current| Rc::ptr_eq(current, &self)) {
             owners.remove(&self.partition.id);
+        }
+        if !owners.contains_key(&self.partition.id) {
+            features.queues.with_groups.borrow_mut().remove(&self.partition.id);
         }
     }
 
@@ -313,6 +321,10 @@ impl Owner {
             for queue in self.queues.borrow().values() {
                 queue.follow_log_start();
                 queue.changed.notify_all();
+                // The new records may be hidden.
+                if queue.driver.rules().checks_head && self.partition.log.flagged_offsets().is_some() {
+                    self.journal.schedule_maintenance(tick_within_ms(MAINTENANCE_INTERVAL_MS));
+                }
             }
             watch.grown().await;
         }
@@ -322,6 +334,7 @@ impl Owner {
     async fn maintain(self: &Rc<Self>, features: &Rc<Features>) {
         let context = &features.context;
         while self.is_current() {
+            let version = context.shard.image_version();
             // Without a consumer, nothing else moves a queue past hidden records, which would count as ready.
             let has_hidden = self.partition.log.flagged_offsets().is_some();
             let has_ttl = self.partition.config().message_ttl_ms >= 0;
@@ -364,8 +377,8 @@ impl Owner {
                 let expiry_ms = if checks_head(queue) { queue.next_expiry_ms.get() } else { i64::MAX };
                 queue.maintenance_due_ms(&queue.machine.borrow()).min(expiry_ms)
             };
-            let interval_ms =
-                if self.is_idle() { IDLE_MAINTENANCE_INTERVAL_MS } else { MAINTENANCE_INTERVAL_MS };
+            let is_idle = self.is_idle() && version == context.shard.image_version();
+            let interval_ms = if is_idle { IDLE_MAINTENANCE_INTERVAL_MS } else { MAINTENANCE_INTERVAL_MS };
             let next_ms = self.queues.borrow().values().map(due).fold(tick_within_ms(interval_ms), i64::min);
             self.journal.wait_for_maintenance(next_ms).await;
         }
@@ -377,10 +390,27 @@ impl Owner {
         let consumed = queues.values().map(|queue| queue.machine.borrow().committed_start_offset()).min();
         let may_delete = self.partition.config().retention_consumed
             && consumed.flatten() > Some(self.partition.log_start_offset());
-        !queues.is_empty()
-            && !may_delete
-            && !self.reclaim.is_postponed()
-            && queues.values().all(|queue| queue.driver.rules().may_idle && queue.horizon().admits_new)
+        let may_skip =
+            self.partition.config().message_ttl_ms >= 0 || self.partition.log.flagged_offsets().is_some();
+        let may_idle = |queue: &Rc<Queue>| {
+            let rules = queue.driver.rules();
+            rules.may_idle && !(rules.checks_head && may_skip) && queue.horizon().admits_new
+        };
+        !queues.is_empty() && !may_delete && !self.reclaim.is_postponed() && queues.values().all(may_idle)
+    }
+}
+
+/// Wakes the idle owners of groups after the metadata has changed, which holds the settings of their groups and topics.
+pub(super) async fn follow_settings(features: Rc<Features>) {
+    let shard = &features.context.shard;
+    loop {
+        let version = shard.image_version();
+        yielding::for_each(features.queues.group_owners(), |owner| {
+            owner.journal.schedule_maintenance(now_ms())
+        })
+        .await;
+        shard.wait_for_image(version + 1).await;
+        reactor::tick(Duration::from_millis(MAINTENANCE_INTERVAL_MS as u64)).await;
     }
 }
 

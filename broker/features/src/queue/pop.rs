@@ -115,7 +115,7 @@ impl PopQueue {
     /// Returns the POP queues of this shard, and waits until there is one.
     pub async fn all(features: &Features) -> Vec<Self> {
         loop {
-            let owners: Vec<_> = features.queues.owners.borrow().values().cloned().collect();
+            let owners = features.queues.group_owners();
             let queues = owners.iter().flat_map(|owner| owner.queues());
             let found: Vec<_> = queues.filter(|queue| queue.driver.pop().is_some()).map(Self).collect();
             if !found.is_empty() {

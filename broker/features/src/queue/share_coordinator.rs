@@ -18,6 +18,10 @@ use super::state_log::find_coordinator;
 
 /// The interval at which leaders are told about their queues, and the state of deleted topics is swept.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
+/// The number of rounds after a change of the metadata or the load of a coordinator. A leader may not be ready for the first.
+const ROUNDS_AFTER_CHANGE: u32 = 4;
+/// After those, only one in this many rounds runs.
+const QUIET_ROUNDS: u32 = 12;
 /// How long one round waits for a leader, or for the sweep.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of partitions in one [`QueueRequest::Load`].
@@ -36,15 +40,23 @@ pub(super) async fn serve(context: &Context, partition: PartitionId, request: St
 /// sweeps the state of deleted topics. Runs for the lifetime of the shard.
 pub(crate) async fn run_maintenance(context: Rc<Context>) {
     let coordinators = &context.share_coordinators;
+    let (mut version, mut rounds) = (context.shard.image_version(), 0_u32);
     loop {
-        if coordinators.leaders.all().is_empty() {
+        let has_loaded = if coordinators.leaders.all().is_empty() {
             coordinators.wait_for_load().await;
+            true
         } else {
-            let _ = reactor::timeout(reactor::until_tick(MAINTENANCE_INTERVAL), coordinators.wait_for_load())
-                .await;
+            reactor::timeout(reactor::until_tick(MAINTENANCE_INTERVAL), coordinators.wait_for_load())
+                .await
+                .is_ok()
+        };
+        let is_current = context.replica_manager.as_ref().is_none_or(|manager| manager.is_metadata_current());
+        let has_changed = std::mem::replace(&mut version, context.shard.image_version()) != version;
+        rounds = if has_loaded || has_changed || !is_current { 0 } else { rounds.wrapping_add(1) };
+        if rounds < ROUNDS_AFTER_CHANGE || rounds.is_multiple_of(QUIET_ROUNDS) {
+            request_loads(&context).await;
+            let _ = reactor::timeout(STEP_TIMEOUT, sweep(&context)).await;
         }
-        request_loads(&context).await;
-        let _ = reactor::timeout(STEP_TIMEOUT, sweep(&context)).await;
     }
 }
 

@@ -5,10 +5,11 @@ use broker_metadata::messaging::jms;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueType, STOMP_SUBSCRIPTION_PREFIX};
 use broker_metrics::attention::{Backlog, Finding, Growth, Report, Subject, SubjectKind, Symptom};
 use broker_metrics::protocols::ClientProtocol;
+use reactor::Instant;
 use wire::amqp::table::ValueView;
-
 use wire::kafka::Uuid;
 
+use super::changed::Visitor;
 use super::queue::{Host, State};
 use crate::consume::protocol::Identity;
 use crate::limits::NEAR_LIMIT_PERCENT;
@@ -22,6 +23,7 @@ pub(super) struct Watch {
     pub(super) last_consumer: Option<Identity>,
     /// The latest measurement of the age of the oldest unfinished message.
     pub(super) oldest_age_ms: u64,
+    measured_at: Instant,
     /// Set while the queue has ready messages and has never had a consumer.
     head: Option<Head>,
     /// The number of deliveries at the previous pass.
@@ -51,7 +53,7 @@ enum Purpose<'a> {
 /// One pass over the hosts of a shard.
 pub(super) struct Pass<'a> {
     messaging: &'a Messaging,
-    report: Report,
+    pub(super) report: Report,
     now_ms: i64,
     after_ms: i64,
 }
@@ -63,7 +65,7 @@ pub(super) async fn measure(host: &Host) {
     let oldest_age_ms = oldest_age_ms(&*store).await;
     let is_head_wanted = {
         let watch = &mut host.state.borrow_mut().watch;
-        watch.oldest_age_ms = oldest_age_ms;
+        (watch.oldest_age_ms, watch.measured_at) = (oldest_age_ms, reactor::now());
         watch.last_consumer.is_none() && watch.head.is_none()
     };
     if is_head_wanted
@@ -95,6 +97,14 @@ impl Head {
 }
 
 impl Watch {
+    /// Adds the time since the measurement to the age, for a queue whose oldest message has stayed.
+    pub(super) fn advance_age(&mut self) {
+        let elapsed = std::mem::replace(&mut self.measured_at, reactor::now()).elapsed();
+        if self.oldest_age_ms > 0 {
+            self.oldest_age_ms += elapsed.as_millis() as u64;
+        }
+    }
+
     fn purpose<'a>(&'a self, queue: &'a QueueDefinition) -> Purpose<'a> {
         if let Some(source) = jms::source_of(&queue.name).filter(|_| queue.is_dead_letter_queue()) {
             return Purpose::DeadLetters(source);
@@ -144,11 +154,11 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Adds the backlog and the findings of a host. This reads nothing from the disk.
-    pub(super) fn add(&mut self, host: &Host) {
+    /// Adds the findings of a host, and returns its backlog. This reads nothing from the disk.
+    pub(super) fn examine(&mut self, host: &Host) -> Option<Backlog> {
         let queue = host.queue();
         self.add_commits(host, &queue);
-        let Some(store) = host.store().filter(|_| !is_internal(&queue)) else { return };
+        let store = host.store().filter(|_| !is_internal(&queue))?;
         let (state, depth) = (&mut *host.state.borrow_mut(), store.depth());
         let is_stream = queue.kind == QueueType::Stream;
         // The expired messages in a dead-letter queue are not failures, and leave by themselves.
@@ -165,8 +175,11 @@ impl<'a> Pass<'a> {
         let is_nearly_full = self.messaging.stats.nearly_full.borrow().contains(&host.part);
         watch.nearly_full_since_ms =
             is_nearly_full.then(|| watch.nearly_full_since_ms.unwrap_or(self.now_ms));
+        if is_nearly_full || state.subscribers.values().any(|it| it.stall.is_running()) {
+            self.messaging.hosts.revisit(Visitor::Reports, host.part);
+        }
         if messages == 0 && consumers == 0 {
-            return;
+            return None;
         }
 
         let (subject, protocol, purpose) =
@@ -174,6 +187,7 @@ impl<'a> Pass<'a> {
         let client = largest.map(|it| it.1).or_else(|| watch.last_consumer.clone());
         let client = client.map(|client| client.description).unwrap_or_default();
         if let (Purpose::DeadLetters(source), Some((since_ms, count))) = (&purpose, growth) {
+            self.messaging.hosts.revisit(Visitor::Reports, host.part);
             let mut command = subject.describe_command();
             "peek".clone_into(&mut command[1]);
             let finding = Finding::new(Symptom::DeadLetters, subject.clone(), protocol, since_ms, count);
@@ -185,7 +199,7 @@ impl<'a> Pass<'a> {
             let finding = Finding::new(Symptom::NearlyFull, subject.clone(), protocol, since_ms, messages);
             self.report.add_finding(Finding { client: client.clone(), detail, ..finding });
         }
-        self.report.add_backlog(Backlog {
+        Some(Backlog {
             subject,
             protocol: protocol.to_owned(),
             messages,
@@ -193,7 +207,7 @@ impl<'a> Pass<'a> {
             consumers,
             client,
             may_wait: purpose != Purpose::Work,
-        });
+        })
     }
 
     /// Replaces this shard's previous report.

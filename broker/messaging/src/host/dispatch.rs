@@ -480,9 +480,12 @@ impl Dispatcher<'_> {
             .min()
         };
         let woken = select(self.host.wake.notified(), self.store.changed());
+        self.host.is_asleep.set(true);
         match deadline {
             Some(deadline) => drop(select(woken, pin!(reactor::sleep_until(deadline))).await),
             None => drop(woken.await),
         }
+        self.host.is_asleep.set(false);
+        self.messaging.hosts.mark_changed(self.host.part);
     }
 }

@@ -7,6 +7,7 @@
 mod attention;
 pub mod backlog;
 pub(crate) mod browse;
+mod changed;
 mod dispatch;
 mod gauges;
 pub(crate) mod intents;
@@ -24,6 +25,7 @@ mod suspension;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use broker_config::ids::{NodeId, ShardAddress};
 use broker_metadata::messaging::arguments::SINGLE_ACTIVE;
@@ -31,6 +33,7 @@ use broker_metadata::messaging::queue::{QueueDefinition, QueueType};
 use broker_server::rpc;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use reactor::Instant;
 use reactor::resource::ClientKey;
 use rkyv::{Archive, Deserialize, Serialize};
 use wire::amqp::table::{self, ValueView};
@@ -39,7 +42,9 @@ use wire::kafka::ErrorCode;
 use wire::kafka::record_batch::single_batch;
 
 pub use self::browse::Browser;
+pub(crate) use self::changed::Visitor;
 use self::gauges::HeadTimestamp;
+use self::queue::Host;
 pub use self::recovery::leave;
 pub(crate) use self::registry::{Hosts, start};
 pub(crate) use self::suspension::SuspendedHost;
@@ -60,6 +65,21 @@ pub struct QueueStatus {
     /// The part of the messages that is on disk, for a temporary queue.
     pub paged_out: PagedOut,
     pub consumers: Vec<ConsumerStatus>,
+}
+
+/// The state of a loaded part on this shard.
+pub(crate) struct Sample {
+    pub(crate) queue: Arc<QueueDefinition>,
+    pub(crate) status: QueueStatus,
+    /// The part of the counters that an earlier host on this node has counted.
+    pub(crate) inherited: StoreCounters,
+}
+
+/// The figures of a part that only the management API needs. See [`QueueReport`](crate::stats::report::QueueReport).
+pub(crate) struct Details {
+    pub(crate) consumer_capacity: f32,
+    pub(crate) head_timestamp_s: Option<u64>,
+    pub(crate) oldest_age_ms: Option<u64>,
 }
 
 /// A consumer, as its host sees it.
@@ -141,17 +161,15 @@ pub async fn peek(
     Ok(messages)
 }
 
-/// Returns the state of every part that this shard hosts and has loaded, with only the events on this shard.
-pub(crate) async fn local_statuses(messaging: &Messaging) -> Vec<(QueuePart, QueueStatus)> {
-    let mut statuses = Vec::new();
-    for host in messaging.hosts.all() {
-        if let Some(status) = host.status() {
-            let counters = status.counters.since(host.inherited_counters.get());
-            statuses.push((host.part, QueueStatus { counters, ..status }));
-        }
-        reactor::yield_if_needed().await;
-    }
-    statuses
+/// Returns the state of a part, if this shard has loaded it. With a `visitor`, this counts as a visit of that pass.
+pub(crate) fn local_sample(
+    messaging: &Messaging,
+    part: QueuePart,
+    visitor: Option<Visitor>,
+) -> Option<Sample> {
+    let hosts = &messaging.hosts;
+    let host = visitor.map_or_else(|| hosts.running(part), |visitor| hosts.visit(visitor, part))?;
+    Some(Sample { status: host.status()?, queue: host.queue(), inherited: host.inherited_counters.get() })
 }
 
 /// Returns the state of a part that this shard hosts. Starts the host if necessary, and waits until it is loaded.
@@ -159,22 +177,43 @@ pub(crate) async fn local_status(
     messaging: &Rc<Messaging>,
     part: QueuePart,
 ) -> Result<QueueStatus, StoreError> {
-    let host = registry::host(messaging, part)?;
+    loaded_status(&*registry::host(messaging, part)?).await
+}
+
+/// Like [`local_status`], but waits only until `deadline`. The details that are not read by then are missing.
+pub(crate) async fn local_details(
+    messaging: &Rc<Messaging>,
+    part: QueuePart,
+    deadline: Instant,
+) -> Option<(QueueStatus, Details)> {
+    let host = registry::host(messaging, part).ok()?;
+    let (mut status, mut head_timestamp_s, mut oldest_age_ms) = (None, None, None);
+    let read = async {
+        status = Some(loaded_status(&host).await.ok()?);
+        let store = host.store()?;
+        oldest_age_ms = Some(attention::oldest_age_ms(&*store).await);
+        head_timestamp_s = head_timestamp(&host, &*store).await;
+        Some(())
+    };
+    let _ = reactor::timeout(deadline.since(reactor::now()), read).await;
+    let status = status?;
+    let consumer_capacity =
+        if status.consumers.is_empty() { 0.0 } else { host.capacity.get().at(reactor::now()) };
+    Some((status, Details { consumer_capacity, head_timestamp_s, oldest_age_ms }))
+}
+
+async fn loaded_status(host: &Host) -> Result<QueueStatus, StoreError> {
     store::append::wait_confirmed_visible(&*host.loaded().await?).await?;
     host.status().ok_or(StoreError::Unavailable)
 }
 
-/// Returns the recent share of time in which the consumers of a part on this shard could take a message at once.
-pub(crate) fn local_consumer_capacity(messaging: &Rc<Messaging>, part: QueuePart) -> f32 {
-    registry::host(messaging, part).map_or(0.0, |host| host.capacity.get().at(reactor::now()))
-}
-
-/// Returns the `timestamp` property of the first ready message of a part on this shard, unless it is a stream. The
-/// message is read only if the queue has changed since the last call.
-pub(crate) async fn local_head_timestamp(messaging: &Rc<Messaging>, part: QueuePart) -> Option<u64> {
-    let host = registry::host(messaging, part).ok().filter(|host| host.queue().kind != QueueType::Stream)?;
-    let store = host.loaded().await.ok().filter(|store| store.depth().ready > 0)?;
+/// Returns the `timestamp` property of the first ready message, unless the queue is a stream. The message is read only
+/// if the queue has changed since the last call.
+async fn head_timestamp(host: &Host, store: &dyn store::Store) -> Option<u64> {
     let state = (store.depth(), store.counters());
+    if state.0.ready == 0 || host.queue().kind == QueueType::Stream {
+        return None;
+    }
     if let Some(known) = host.head_timestamp.get().filter(|known| known.state == state) {
         return known.seconds;
     }
@@ -200,6 +239,7 @@ pub(crate) async fn store_batch(
     reservation: Option<i64>,
 ) -> Result<(), StoreError> {
     let host = registry::host(messaging, part)?;
+    messaging.hosts.mark_changed(part);
     if host.store().is_none() {
         Box::pin(messaging.wait_for_move(part)).await;
     }

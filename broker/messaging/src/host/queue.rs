@@ -56,6 +56,8 @@ pub(super) struct Host {
     /// Notified when the host has loaded or closed.
     phase_changed: Notify,
     has_demand: Cell<bool>,
+    /// Whether the host's task waits for a change.
+    pub(super) is_asleep: Cell<bool>,
     pub(super) pause_request: Cell<Option<PauseRequest>>,
     /// Whether the host is paused for a move, and has no delivery in flight.
     pub(super) is_paused: Cell<bool>,
@@ -218,6 +220,7 @@ impl Host {
             closed: Cell::new(None),
             phase_changed: Notify::new(),
             has_demand: Cell::new(false),
+            is_asleep: Cell::new(false),
             pause_request: Cell::new(None),
             is_paused: Cell::new(false),
             inherited_counters: Cell::default(),

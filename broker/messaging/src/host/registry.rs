@@ -1,7 +1,8 @@
 //! Starts and closes the hosts of a shard as the topology changes.
 //!
-//! Every request checks its own host against the current topology. The other hosts are checked by a scan, which
-//! pauses in proportion to its length, so that a series of changes costs a bounded share of the CPU.
+//! Every request checks its own host against the current topology. A scan checks the hosts of the queues that have
+//! changed, or all hosts if that is unknown or a node has changed. It pauses in proportion to its length, so that a
+//! series of changes costs a bounded share of the CPU.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,12 +10,15 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
+use broker_metadata::change_log::ChangeLog;
+use broker_metadata::image::Node;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueType};
 use broker_metrics::discards::Reason;
 use reactor::sync::Notify;
 use wire::kafka::Uuid;
 
-use super::metrics::count_if_deleted;
+use super::changed::Visitor;
+use super::metrics::{Resting, count_if_deleted};
 use super::queue::Host;
 use super::session::Session;
 use super::{dispatch, intents, recovery};
@@ -34,6 +38,9 @@ const SCAN_PAUSE_MAX: Duration = Duration::from_secs(1);
 pub(crate) struct Hosts {
     running: RefCell<BTreeMap<QueuePart, Weak<Host>>>,
     pub(super) sessions: RefCell<BTreeMap<u64, Weak<Session>>>,
+    /// The [passes](Visitor) that have yet to visit each part, as bits.
+    pub(super) changed: RefCell<BTreeMap<QueuePart, u8>>,
+    pub(super) resting: RefCell<Resting>,
     /// The parts that should have a host although no request has needed one.
     unstarted: RefCell<BTreeSet<QueuePart>>,
     loading_count: Cell<usize>,
@@ -42,6 +49,33 @@ pub(crate) struct Hosts {
     last_id: Cell<u64>,
     /// The forwards that the shutdown of the node has stopped.
     pub(super) held_for_shutdown: RefCell<Option<Rc<super::moves::HeldForwards>>>,
+}
+
+/// What a scan remembers of its topology, which it must not keep alive.
+struct Scanned {
+    nodes: Vec<Node>,
+    topics: ChangeLog,
+    stored: ChangeLog,
+    temporary: ChangeLog,
+}
+
+impl Scanned {
+    fn of(topology: &Topology) -> Self {
+        let [topics, stored] = topology.image.change_logs().map(ChangeLog::clone);
+        let nodes = topology.image.nodes().cloned().collect();
+        Self { nodes, topics, stored, temporary: topology.temporary.changes.clone() }
+    }
+
+    /// Returns the IDs of the queues whose definition or host may differ in `topology`, or `None` if all may.
+    fn changed_queues(&self, topology: &Topology) -> Option<BTreeSet<Uuid>> {
+        let (image, [topics, stored]) = (&topology.image, topology.image.change_logs());
+        let mut ids = BTreeSet::from_iter(stored.since(&self.stored)?);
+        ids.extend(topology.temporary.changes.since(&self.temporary)?);
+        for topic in BTreeSet::from_iter(topics.since(&self.topics)?) {
+            ids.extend(image.messaging().queues_of_topic(&topic).map(|queue| queue.id));
+        }
+        image.nodes().eq(&self.nodes).then_some(ids)
+    }
 }
 
 impl Hosts {
@@ -93,6 +127,7 @@ pub(super) fn host(messaging: &Rc<Messaging>, part: QueuePart) -> Result<Rc<Host
     let timeout_ms = messaging.context.config.amqp.consumer_timeout_ms;
     let host = Rc::new(Host::new(queue, part, term, messaging.hosts.next_id(), timeout_ms));
     messaging.hosts.running.borrow_mut().insert(part, Rc::downgrade(&host));
+    messaging.hosts.mark_changed(part);
     messaging.hosts.loading_count.update(|count| count + 1);
     endpoint::spawn("host", run(Rc::clone(messaging), Rc::clone(&host))).detach();
     Ok(host)
@@ -127,6 +162,11 @@ async fn run(messaging: Rc<Messaging>, host: Rc<Host>) {
     let part = host.part;
     if hosts.running(part).is_some_and(|current| Rc::ptr_eq(&current, &host)) {
         hosts.running.borrow_mut().remove(&part);
+        hosts.changed.borrow_mut().remove(&part);
+        messaging.stats.forget_queue(part);
+        if hosts.resting.borrow().contains(part) {
+            hosts.revisit(Visitor::Reports, part);
+        }
     }
     let reason = if host.state.borrow().is_deleting { Reason::Unused } else { Reason::Deleted };
     let messages = host.final_messages.get();
@@ -157,11 +197,14 @@ async fn load(messaging: &Rc<Messaging>, host: &Host) -> Result<Rc<dyn Store>, S
 }
 
 async fn follow_topology(messaging: Rc<Messaging>) {
-    let mut scanned_version = None;
+    let mut previous = None::<Scanned>;
     loop {
         let topology = messaging.topology();
-        let has_new_image = scanned_version.replace(topology.image.version()) != scanned_version;
-        let checked = scan(&messaging, &topology, has_new_image).await;
+        let changed = previous.replace(Scanned::of(&topology)).and_then(|it| it.changed_queues(&topology));
+        let checked = match changed {
+            Some(ids) => scan_changed(&messaging, &topology, ids).await,
+            None => scan_all(&messaging, &topology).await,
+        };
         let scanned = Rc::downgrade(&topology);
         drop(topology);
         if checked > 0 {
@@ -173,34 +216,56 @@ async fn follow_topology(messaging: Rc<Messaging>) {
     }
 }
 
-/// Checks the running hosts and looks for missing ones. Stored queues are skipped unless the metadata has changed.
-/// Returns the number of parts that were visited.
-async fn scan(messaging: &Rc<Messaging>, topology: &Topology, has_new_image: bool) -> u32 {
+/// Checks the running hosts of some queues, and looks for missing ones. Returns the number of parts that were visited.
+async fn scan_changed(messaging: &Rc<Messaging>, topology: &Topology, ids: BTreeSet<Uuid>) -> u32 {
     let mut visited = 0;
-    for running in messaging.hosts.all() {
-        if has_new_image || running.state.borrow().queue.topic().is_none() {
-            // The call closes a host that no longer belongs here.
-            let _ = host(messaging, running.part);
-        }
-        visited += 1;
+    for id in ids {
+        let [first, last] = [0, i32::MAX].map(|partition| QueuePart { queue: id.0, partition });
+        let running = messaging.hosts.running.borrow().range(first..=last).map(|(part, _)| *part).collect();
+        visited += check_running(messaging, running).await;
+        visited += topology.queue_by_id(&id).map_or(0, |queue| find_missing(messaging, topology, queue));
         reactor::yield_if_needed().await;
     }
+    visited
+}
+
+/// Like [`scan_changed`], for all queues.
+async fn scan_all(messaging: &Rc<Messaging>, topology: &Topology) -> u32 {
+    let running = messaging.hosts.running.borrow().keys().copied().collect();
+    let mut visited = check_running(messaging, running).await;
     for vhost in topology.image.messaging().vhosts() {
         let delay_queues = vhost.exchanges.values().filter_map(|exchange| exchange.delay_queue.as_ref());
-        let rules =
-            topology.image.messaging().rule_queues(vhost).filter(|queue| queue.kind != QueueType::Stream);
-        let stored = has_new_image.then(|| vhost.queues.values().chain(delay_queues).chain(rules));
-        for queue in stored.into_iter().flatten().chain(topology.temporary.queues(&vhost.name)) {
-            for part in topology.parts_of(queue) {
-                if topology.host_of(part).is_some_and(|host| host.address == messaging.context.address()) {
-                    messaging.hosts.start_later(part);
-                }
-                visited += 1;
-            }
+        let rules = topology.image.messaging().rule_queues(vhost);
+        for queue in topology.queues(vhost).chain(delay_queues).chain(rules) {
+            visited += find_missing(messaging, topology, queue);
             reactor::yield_if_needed().await;
         }
     }
     visited
+}
+
+async fn check_running(messaging: &Rc<Messaging>, parts: Vec<QueuePart>) -> u32 {
+    for part in &parts {
+        // The call closes a host that no longer belongs here.
+        let _ = host(messaging, *part);
+        reactor::yield_if_needed().await;
+    }
+    parts.len() as u32
+}
+
+/// Schedules the start of the hosts that a queue should have on this shard, and returns the number of its parts.
+fn find_missing(messaging: &Messaging, topology: &Topology, queue: &QueueDefinition) -> u32 {
+    if queue.rule.is_some() && queue.kind == QueueType::Stream {
+        return 0;
+    }
+    let parts = topology.parts_of(queue);
+    let count = parts.len() as u32;
+    for part in parts {
+        if topology.host_of(part).is_some_and(|host| host.address == messaging.context.address()) {
+            messaging.hosts.start_later(part);
+        }
+    }
+    count
 }
 
 /// Starts the hosts that no request has needed, a limited number at a time.

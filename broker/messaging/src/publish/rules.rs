@@ -76,8 +76,12 @@ pub fn pause_reason(messaging: &Messaging, id: Uuid) -> Option<String> {
 /// Returns the progress of the rules to MQTT on the partitions that this shard leads, by rule ID.
 pub async fn local_progress(messaging: &Messaging) -> BTreeMap<[u8; 16], Progress> {
     let mut totals = BTreeMap::<_, Progress>::new();
-    for (part, status) in host::local_statuses(messaging).await {
-        if let Some(wait) = messaging.rules.waits.borrow().get(&part) {
+    let parts: Vec<_> = messaging.rules.waits.borrow().keys().copied().collect();
+    for part in parts {
+        reactor::yield_if_needed().await;
+        if let Some(wait) = messaging.rules.waits.borrow().get(&part)
+            && let Some(host::Sample { status, .. }) = host::local_sample(messaging, part, None)
+        {
             let total = totals.entry(part.queue).or_default();
             total.partitions += 1;
             total.stalled += u64::from(is_stalled(wait));

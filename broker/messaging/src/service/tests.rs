@@ -281,6 +281,7 @@ fn statistics_requests_keep_their_format() {
         stats::Request::Close { id: 1, name: "name".to_owned(), reason: "reason".to_owned() },
         stats::Request::Resources,
         stats::Request::IsClaimed(("/".to_owned(), "id".to_owned())),
+        stats::Request::QueueSums(true),
     ];
     assert_variants!("stats_request", requests);
 }
@@ -339,6 +340,14 @@ fn statistics_responses_keep_their_format() {
         stats::Response::Closed,
         stats::Response::Resources(Box::new(resources)),
         stats::Response::IsClaimed(true),
+        stats::Response::QueueSums(vec![stats::sums::ShardSum {
+            vhost: "/".to_owned(),
+            is_temporary: true,
+            digest: 1,
+            counts: QueueReport::default(),
+            consumers: 2,
+            consumed: vec![[3; 16]],
+        }]),
     ];
     assert_variants!("stats_response", responses);
 }

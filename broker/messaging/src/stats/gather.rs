@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use broker_config::ids::ShardAddress;
 use broker_metadata::messaging::queue::QueueDefinition;
+use broker_server::join::join_all;
 use broker_server::operations::Gathered;
 use broker_server::{rpc, yielding};
 
@@ -14,6 +15,7 @@ use super::report::{
     ConnectionFilter, ConnectionReport, ExchangeCounts, NodeReport, QueueReport, ResourceReport, Totals,
 };
 use super::{Request, Response};
+use crate::topology::QueuePart;
 use crate::{Messaging, host, limits};
 
 /// Returns the reports of the nodes.
@@ -94,8 +96,8 @@ pub async fn queues(
     let topology = messaging.topology();
     let mut wanted: Vec<_> =
         yielding::collect(queues.iter().flat_map(|queue| topology.parts_of(queue))).await;
-    let (mut reports, deadline) = (BTreeMap::new(), reactor::now() + limits::REPORT_TIMEOUT);
-    let missing_nodes = loop {
+    let (mut reports, mut missing_nodes, mut deadline) = (BTreeMap::new(), BTreeSet::new(), None);
+    loop {
         let asked = messaging.topology();
         let mut by_host: BTreeMap<ShardAddress, Vec<_>> = BTreeMap::new();
         yielding::for_each(wanted.iter().copied(), |part| {
@@ -104,15 +106,17 @@ pub async fn queues(
             }
         })
         .await;
-        let requests = by_host.into_iter().map(|(host, parts)| (host, Request::Queues(parts)));
-        let Gathered { found, missing_nodes } = call_each(messaging, requests).await;
-        for response in found {
-            let Response::Queues(parts) = response else { continue };
-            yielding::for_each(parts, |(part, report)| drop(reports.insert(part, report))).await;
+        missing_nodes.clear();
+        for gathered in join_all(by_host.iter().map(|(host, parts)| parts_on(messaging, *host, parts))).await
+        {
+            missing_nodes.extend(gathered.missing_nodes);
+            yielding::for_each(gathered.found, |(part, report)| drop(reports.insert(part, report))).await;
         }
         wanted = yielding::collect(wanted.into_iter().filter(|part| !reports.contains_key(part))).await;
-        if wanted.is_empty() || reactor::now() >= deadline {
-            break missing_nodes;
+        if wanted.is_empty()
+            || reactor::now() >= *deadline.get_or_insert(reactor::now() + limits::REPORT_TIMEOUT)
+        {
+            break;
         }
         // The parts that have just moved are asked again. Their host may have learned of that first.
         let newer = messaging.context.shard.wait_for_image(asked.image.version() + 1);
@@ -121,9 +125,9 @@ pub async fn queues(
         let moved = wanted.into_iter().filter(|part| current.host_of(*part) != asked.host_of(*part));
         wanted = yielding::collect(moved).await;
         if wanted.is_empty() {
-            break missing_nodes;
+            break;
         }
-    };
+    }
     let sum_parts = |queue: &Arc<QueueDefinition>| {
         let mut parts = topology.parts_of(queue).map(|part| reports.remove(&part));
         let first = parts.next()??;
@@ -153,6 +157,23 @@ pub(crate) async fn close_connection_by_id(
     }
 }
 
+/// Asks a shard for some parts, until it does not respond. Each batch has its own timeout, so that the number of parts
+/// never makes a healthy one look unavailable.
+async fn parts_on(
+    messaging: &Messaging,
+    host: ShardAddress,
+    parts: &[QueuePart],
+) -> Gathered<Vec<(QueuePart, QueueReport)>> {
+    let mut found = Vec::new();
+    for parts in parts.chunks(limits::REPORT_PARTS_MAX) {
+        let mut gathered =
+            call_each(messaging, std::iter::once((host, Request::Queues(parts.to_vec())))).await;
+        let Some(Response::Queues(reports)) = gathered.found.pop() else { return gathered.map(|_| found) };
+        found.extend(reports);
+    }
+    Gathered { found, missing_nodes: BTreeSet::new() }
+}
+
 /// Adds a part to a queue. A consumer is subscribed to every part, but is listed once.
 fn merge(mut sum: QueueReport, part: QueueReport) -> QueueReport {
     sum.add_counts(&part);
@@ -167,7 +188,7 @@ fn connections_in(response: Response) -> Vec<ConnectionReport> {
     if let Response::Connections(connections) = response { connections } else { Vec::new() }
 }
 
-async fn call_all(messaging: &Messaging, request: Request) -> Gathered<Vec<Response>> {
+pub(super) async fn call_all(messaging: &Messaging, request: Request) -> Gathered<Vec<Response>> {
     let shards = rpc::live_shards(&messaging.context).into_iter();
     call_each(messaging, shards.map(move |address| (address, request.clone()))).await
 }

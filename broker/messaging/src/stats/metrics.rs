@@ -231,13 +231,13 @@ async fn collect(messaging: Rc<Messaging>) {
         let started_at = reactor::now();
         has_results = false;
         for shard in 0..messaging.context.mesh.shards() {
-            let Some(reports) = messaging.on_shard(ShardId(shard), report_queues).await else { return };
-            has_results |= !reports.is_empty();
-            yielding::for_each(reports, |report| totals.add(report)).await;
+            let Some(updates) = messaging.on_shard(ShardId(shard), report_queues).await else { return };
+            has_results |= !updates.is_empty();
+            yielding::for_each(updates, |update| totals.update(update)).await;
         }
         let elapsed = std::mem::replace(&mut finished_at, reactor::now()).elapsed();
         let series = totals.finish_round(elapsed, limit).await;
-        has_results |= !series.exported.is_empty();
+        has_results |= !totals.is_empty();
         messaging.stats.queue_series.replace(Some(Arc::new(series)));
         pause(started_at).await;
     }

@@ -8,6 +8,7 @@ pub mod gather;
 pub mod metrics;
 mod rates;
 pub mod report;
+pub mod sums;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,8 +61,8 @@ pub struct Registry {
     events: EventCounters,
     /// The exchanges that have had messages, by virtual host and name.
     exchanges: RefCell<BTreeMap<(Str, Str), Rc<RegisteredExchange>>>,
-    /// The rates of the queues that this shard hosts and that have had messages.
-    queues: RefCell<BTreeMap<QueuePart, Meter<{ rates::QUEUE_VALUES }>>>,
+    /// The latest sample of each part that this shard hosts.
+    queues: RefCell<BTreeMap<QueuePart, rates::QueueSample>>,
     started_ms: Cell<i64>,
     /// The sums over all connections at the latest sample.
     connection_gauges: Cell<metrics::ConnectionGauges>,
@@ -199,6 +200,11 @@ impl Registry {
         self.connections.borrow_mut().insert(connection.info.peer.connection, Rc::new(connection));
         self.counters.connections_opened.add(1);
         self.connection_added.notify_all();
+    }
+
+    /// Drops the sample of a part whose host has ended.
+    pub(crate) fn forget_queue(&self, part: QueuePart) {
+        self.queues.borrow_mut().remove(&part);
     }
 
     /// Describes a client of this shard for the hosts of its queues.

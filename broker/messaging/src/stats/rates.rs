@@ -2,17 +2,18 @@
 #![allow(missing_docs, reason = "the rkyv derives generate undocumented types")]
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::ops::AddAssign;
 use std::pin::pin;
 use std::rc::Rc;
+use std::sync::Arc;
 
+use broker_metadata::messaging::queue::QueueDefinition;
 use futures_util::future::select;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::for_each_entry;
 use super::metrics::ConnectionGauges;
-use crate::host::{self, QueueStatus};
+use crate::host::{self, QueueStatus, Sample, Visitor};
 use crate::{Messaging, limits};
 
 /// The length of the result of [`queue_values`].
@@ -38,6 +39,14 @@ impl AddAssign for Count {
 pub(super) struct Meter<const N: usize> {
     sampled: Cell<[u64; N]>,
     rates: Cell<[f32; N]>,
+}
+
+/// The state of a part at the last visit. It is current unless the part has changed since.
+pub(super) struct QueueSample {
+    pub(super) queue: Arc<QueueDefinition>,
+    pub(super) values: [u64; QUEUE_VALUES],
+    pub(super) consumers: usize,
+    pub(super) meter: Meter<QUEUE_VALUES>,
 }
 
 impl<const N: usize> Default for Meter<N> {
@@ -118,16 +127,22 @@ async fn sample(messaging: &Messaging, seconds: f32) {
         }
     })
     .await;
-    let mut meters = BTreeMap::new();
-    for (part, status) in host::local_statuses(messaging).await {
-        let values = queue_values(&status);
-        if values != [0; QUEUE_VALUES] {
-            let earlier = registry.queues.borrow().get(&part).map(|meter| meter.sampled.get());
-            meters.insert(part, sample_queue(earlier, values, seconds));
-        }
+    for part in messaging.hosts.changed_parts(Visitor::Rates) {
         reactor::yield_if_needed().await;
+        let earlier = registry.queues.borrow_mut().remove(&part).map(|it| it.meter.sampled.get());
+        let Some(Sample { queue, mut status, inherited }) =
+            host::local_sample(messaging, part, Some(Visitor::Rates))
+        else {
+            continue;
+        };
+        let (values, consumers) = (queue_values(&status), status.consumers.len());
+        status.counters = status.counters.since(inherited);
+        let meter = sample_queue(earlier, queue_values(&status), seconds);
+        if meter.rates.get().iter().any(|rate| rate.abs() > 0.0) {
+            messaging.hosts.revisit(Visitor::Rates, part);
+        }
+        registry.queues.borrow_mut().insert(part, QueueSample { queue, values, consumers, meter });
     }
-    registry.queues.replace(meters);
 }
 
 fn sample_queue(

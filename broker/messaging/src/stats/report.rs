@@ -10,9 +10,10 @@ use futures_util::{StreamExt as _, stream};
 use reactor::BlockingThread;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::rates::queue_values;
+use super::rates::{QUEUE_VALUES, queue_values};
+use super::sums::{self, ShardSum};
 use super::{ChannelInfo, Count, EVENTS, RegisteredConnection, for_each_entry};
-use crate::host::{self, ConsumerStatus, PagedOut, QueueStatus};
+use crate::host::{self, ConsumerStatus, Details, PagedOut, QueueStatus};
 use crate::topology::QueuePart;
 use crate::{Messaging, limits, publish};
 
@@ -178,6 +179,8 @@ pub(crate) enum Request {
     Resources,
     /// Asks whether a connection has claimed a virtual host's container ID.
     IsClaimed((String, String)),
+    /// Asks for the sums of the shard's queues, and with `true` also for the queues that have consumers.
+    QueueSums(bool),
 }
 
 /// The response to a [`Request`].
@@ -192,6 +195,7 @@ pub(crate) enum Response {
     Closed,
     Resources(Box<ResourceReport>),
     IsClaimed(bool),
+    QueueSums(Vec<ShardSum>),
 }
 
 impl Totals {
@@ -212,6 +216,23 @@ impl ExchangeCounts {
 }
 
 impl QueueReport {
+    /// Returns a report with only the counts of [`queue_values`].
+    pub(super) fn of_counts(counts: [Count; QUEUE_VALUES]) -> Self {
+        let [ready, unacknowledged, published, delivered, redelivered, acknowledged, dead_lettered, dropped] =
+            counts;
+        Self {
+            ready,
+            unacknowledged,
+            published,
+            delivered,
+            redelivered,
+            acknowledged,
+            dead_lettered,
+            dropped,
+            ..Self::default()
+        }
+    }
+
     /// Returns [`Self::oldest_age_ms`] in whole seconds.
     pub fn lag_seconds(&self) -> Option<u64> {
         self.oldest_age_ms.map(|age_ms| age_ms / 1_000)
@@ -257,6 +278,9 @@ pub(crate) async fn serve(messaging: Rc<Messaging>, request: Request) -> Respons
             Response::Exchanges(reports)
         }
         Request::Queues(parts) => Response::Queues(queues(&messaging, parts).await),
+        Request::QueueSums(lists_consumed) => {
+            Response::QueueSums(sums::local(&messaging, lists_consumed).await)
+        }
         Request::Close { id, name, reason } => {
             let found = registry.connections.borrow().get(&id).cloned();
             if let Some(found) = found.filter(|found| connection_name(&messaging, found) == name) {
@@ -401,15 +425,8 @@ async fn queues(messaging: &Rc<Messaging>, parts: Vec<QueuePart>) -> Vec<(QueueP
     // The other half of the caller's timeout is left for the response.
     let deadline = reactor::now() + limits::REPORT_TIMEOUT / 2;
     let load = |part| async move {
-        let status =
-            reactor::timeout(deadline.since(reactor::now()), host::local_status(messaging, part)).await;
-        let report = queue(messaging, part, status.ok()?.ok()?);
-        let head =
-            reactor::timeout(deadline.since(reactor::now()), host::local_head_timestamp(messaging, part));
-        let head_timestamp_s = head.await.ok().flatten();
-        let age =
-            reactor::timeout(deadline.since(reactor::now()), host::local_oldest_age_ms(messaging, part));
-        Some((part, QueueReport { head_timestamp_s, oldest_age_ms: age.await.ok().flatten(), ..report }))
+        let (status, details) = host::local_details(messaging, part, deadline).await?;
+        Some((part, queue(messaging, part, status, details)))
     };
     let mut loads = stream::iter(parts).map(load).buffer_unordered(limits::REPORT_LOADS_MAX);
     let mut reports = Vec::new();
@@ -420,31 +437,24 @@ async fn queues(messaging: &Rc<Messaging>, parts: Vec<QueuePart>) -> Vec<(QueueP
     reports
 }
 
-fn queue(messaging: &Rc<Messaging>, part: QueuePart, status: QueueStatus) -> QueueReport {
-    let values = queue_values(&status);
+/// Returns the counts of a part, with their sampled rates.
+pub(super) fn queue_counts(messaging: &Messaging, part: QueuePart, status: &QueueStatus) -> QueueReport {
+    let (values, samples) = (queue_values(status), messaging.stats.queues.borrow());
     let without_rates = values.map(|total| Count { total, rate: 0.0 });
-    let [ready, unacknowledged, published, delivered, redelivered, acknowledged, dead_lettered, dropped] =
-        messaging.stats.queues.borrow().get(&part).map_or(without_rates, |meter| meter.counts(values));
+    QueueReport::of_counts(samples.get(&part).map_or(without_rates, |sample| sample.meter.counts(values)))
+}
+
+fn queue(messaging: &Messaging, part: QueuePart, status: QueueStatus, details: Details) -> QueueReport {
+    let counts = queue_counts(messaging, part, &status);
     QueueReport {
-        ready,
-        unacknowledged,
-        published,
-        delivered,
-        redelivered,
-        acknowledged,
-        dead_lettered,
-        dropped,
         in_backoff: status.depth.in_backoff,
         dead_letters_waiting: status.depth.dead_letters_waiting,
         bytes: status.depth.bytes,
         paged_out: status.paged_out,
-        consumer_capacity: if status.consumers.is_empty() {
-            0.0
-        } else {
-            host::local_consumer_capacity(messaging, part)
-        },
-        head_timestamp_s: None,
-        oldest_age_ms: None,
+        consumer_capacity: details.consumer_capacity,
+        head_timestamp_s: details.head_timestamp_s,
+        oldest_age_ms: details.oldest_age_ms,
         consumers: status.consumers,
+        ..counts
     }
 }

@@ -63,6 +63,7 @@ use crate::limits::{
     SHARED_BODY_BYTES_MIN, TEMPORARY_IDS_MAX, TEMPORARY_IDS_MIN,
 };
 use crate::publish::forwarder::{self, Forwarding, Load, Source};
+use crate::topology::QueuePart;
 use crate::transaction::protocol::Demand;
 use crate::{DuplicateId, Message, Messaging};
 
@@ -121,6 +122,7 @@ pub(super) fn open(messaging: &Rc<Messaging>, queue: Arc<QueueDefinition>) -> Rc
 impl MemoryStore {
     /// Changes the list, and then does everything that can follow from a change.
     fn update<T>(&self, change: impl FnOnce(&mut MessageList<Extent>) -> T) -> T {
+        self.messaging.hosts.mark_changed(QueuePart { queue: self.queue.borrow().id.0, partition: 0 });
         let mut list = self.list.borrow_mut();
         let ready_before = list.ready().totals.count;
         let result = change(&mut list);

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use broker_config::ids::NodeId;
+use broker_metadata::change_log::ChangeLog;
 use broker_metadata::messaging::bindings::Bindings;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueSettings};
 use broker_metadata::messaging::vhost::Definitions;
@@ -23,6 +24,7 @@ use super::table::Change;
 pub(crate) struct TemporaryQueues {
     vhosts: RedBlackTreeMapSync<Str, VhostQueues>,
     by_id: RedBlackTreeMapSync<Uuid, Arc<QueueDefinition>>,
+    pub(crate) changes: ChangeLog,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -64,10 +66,12 @@ impl TemporaryQueues {
             vhost.queues.insert_mut(queue.name.clone(), Arc::clone(queue));
         }
         self.by_id.insert_mut(queue.id, Arc::clone(queue));
+        self.changes.record(queue.id);
     }
 
     fn remove(&mut self, queue: &QueueDefinition) {
         self.by_id.remove_mut(&queue.id);
+        self.changes.record(queue.id);
         let Some(vhost) = self.vhosts.get_mut(&queue.vhost) else { return };
         vhost.queues.remove_mut(&queue.name);
         if vhost.queues.is_empty() {

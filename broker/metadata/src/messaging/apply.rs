@@ -273,10 +273,12 @@ impl Definitions {
             let readers = self.source_readers.get(&topic).map_or(1, |readers| readers + 1);
             self.source_readers.insert_mut(topic, readers);
         }
+        self.queue_changes.record(queue.id);
         self.queues.insert_mut(queue.id, queue);
     }
 
     fn unindex_queue(&mut self, queue: &QueueDefinition) {
+        self.queue_changes.record(queue.id);
         self.topic_queues.remove_mut(&(queue.topic().unwrap_or_default(), queue.id));
         if self.queues.remove_mut(&queue.id)
             && let QueueStorage::Source(topic) = queue.storage

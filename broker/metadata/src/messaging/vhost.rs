@@ -17,6 +17,7 @@ use super::pattern::Pattern;
 use super::policy::{Policy, PolicyTarget};
 use super::queue::{QueueDefinition, QueueStorage, QueueType};
 use super::topic_permissions::TopicPermissions;
+use crate::change_log::ChangeLog;
 use crate::limits::NAMESPACE_STEM_BYTES_MAX;
 use crate::namespaces::Namespaces;
 use crate::records::route_summary::RouteSummary;
@@ -39,6 +40,8 @@ pub struct Definitions {
     pub(super) prefixes: RedBlackTreeSetSync<String>,
     /// The stored queues, the delay queues and the queues of rules, by ID.
     pub(super) queues: RedBlackTreeMapSync<Uuid, Arc<QueueDefinition>>,
+    /// The latest changes to `queues`.
+    pub(crate) queue_changes: ChangeLog,
     /// The topic and the ID of each entry of `queues`.
     pub(super) topic_queues: RedBlackTreeSetSync<(Uuid, Uuid)>,
     /// The number of entries of `queues` that read each existing topic instead of owning one.
@@ -63,6 +66,7 @@ impl Default for Definitions {
             vhosts: RedBlackTreeMapSync::new_sync().insert(vhost.name.clone(), vhost),
             prefixes: RedBlackTreeSetSync::new_sync().insert(String::new()),
             queues: RedBlackTreeMapSync::new_sync(),
+            queue_changes: ChangeLog::default(),
             topic_queues: RedBlackTreeSetSync::new_sync(),
             source_readers: RedBlackTreeMapSync::new_sync(),
             users: RedBlackTreeMapSync::new_sync(),

@@ -1,6 +1,7 @@
 //! Filters, sorts and paginates a list, and selects its columns, as the query of a request asks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use broker_filter::regex::{self, NameRegex};
 use broker_server::yielding;
@@ -35,6 +36,18 @@ pub(crate) struct Listing {
     sort: Vec<String>,
     is_reversed: bool,
     columns: Option<Vec<String>>,
+}
+
+/// The members `vhost` and `name` of an item, if it has them.
+pub(crate) type Key<'a> = (Option<&'a str>, Option<&'a str>);
+
+/// What [`Listing::select`] has left out.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Selection {
+    /// The number of items that are not selected.
+    removed: usize,
+    /// The number of items on all pages, if the selected ones are a single page.
+    filtered: Option<usize>,
 }
 
 /// A JSON value in the order of a listing.
@@ -73,9 +86,46 @@ impl Listing {
         })
     }
 
-    /// Returns whether an item passes the filters, if this name is its only searched member.
-    pub(crate) fn matches(&self, name: &str) -> bool {
-        self.passes(Some(name), [name].into_iter())
+    /// Selects the items that the response can contain, so that only those are measured and described. They are one
+    /// page, unless the list is sorted by another member than those of the key. The name must be their only searched member.
+    pub(crate) async fn select<'a, T>(
+        &self,
+        items: &'a [T],
+        key: fn(&T) -> Key<'_>,
+    ) -> Result<(Vec<&'a T>, Selection)> {
+        let (positions, selection) = self.positions(&mut items.iter().map(key)).await?;
+        Ok((positions.into_iter().map(|position| &items[position]).collect(), selection))
+    }
+
+    async fn positions(&self, keys: &mut dyn Iterator<Item = Key<'_>>) -> Result<(Vec<usize>, Selection)> {
+        let (mut sorted, mut total, is_name_first) = (BTreeSet::new(), 0, self.sort[0] == "name");
+        yielding::for_each(keys, |(vhost, name)| {
+            if self.passes(name, name.into_iter()) {
+                sorted.insert((if is_name_first { (name, vhost) } else { (vhost, name) }, total));
+            }
+            total += 1;
+        })
+        .await;
+        let mut positions = yielding::collect(sorted.into_iter().map(|(_, position)| position)).await;
+        let is_sorted = self.sort.iter().all(|path| path == "vhost" || path == "name");
+        let filtered = (is_sorted && self.page.is_some()).then_some(positions.len());
+        if let Some(count) = filtered {
+            let Range { start, end } = self.page_range(count)?;
+            positions =
+                positions[if self.is_reversed { count - end..count - start } else { start..end }].to_vec();
+        }
+        let removed = total - positions.len();
+        Ok((positions, Selection { removed, filtered }))
+    }
+
+    /// Returns the positions of the requested page among `count` items.
+    fn page_range(&self, count: usize) -> Result<Range<usize>> {
+        let Some((page, size)) = self.page else { return Ok(0..count) };
+        if page > count.div_ceil(size).max(1) {
+            let reason = format!("Page out of range, page: {page} page size: {size}, len: {count}");
+            return Err(Failure::new(400, "page_out_of_range", reason));
+        }
+        Ok((page - 1) * size..count.min(page * size))
     }
 
     fn passes<'a>(&self, name: Option<&str>, mut searched: impl Iterator<Item = &'a str>) -> bool {
@@ -90,16 +140,34 @@ impl Listing {
 
     /// Responds with a list.
     pub(crate) async fn all(&self, items: impl IntoIterator<Item = Value>) -> Result {
-        self.respond(&mut items.into_iter(), 0).await
+        self.respond(&mut items.into_iter(), Selection::default()).await
     }
 
-    /// Responds with a list from which the caller has removed `removed` items that fail [`Self::matches`].
-    pub(crate) async fn remaining(&self, items: impl IntoIterator<Item = Value>, removed: usize) -> Result {
-        self.respond(&mut items.into_iter(), removed).await
+    /// Responds with the descriptions of the result of [`Self::select`].
+    pub(crate) async fn selected(
+        &self,
+        items: impl IntoIterator<Item = Value>,
+        selection: Selection,
+    ) -> Result {
+        self.respond(&mut items.into_iter(), selection).await
     }
 
-    async fn respond(&self, items: &mut dyn Iterator<Item = Value>, removed: usize) -> Result {
-        let (mut sorted, mut total) = (BTreeMap::new(), removed);
+    /// Like [`Self::all`], but describes only the items that are needed, if their keys decide that.
+    pub(crate) async fn described<T>(
+        &self,
+        items: &[T],
+        key: fn(&T) -> Key<'_>,
+        describe: &dyn Fn(&T) -> Value,
+    ) -> Result {
+        if self.contains.is_some() {
+            return self.all(items.iter().map(describe)).await;
+        }
+        let (items, selection) = self.select(items, key).await?;
+        self.selected(items.into_iter().map(describe), selection).await
+    }
+
+    async fn respond(&self, items: &mut dyn Iterator<Item = Value>, selection: Selection) -> Result {
+        let (mut sorted, mut total) = (BTreeMap::new(), selection.removed);
         for item in items {
             total += 1;
             let searched = SEARCHED.iter().filter_map(|path| find(&item, path)?.as_str());
@@ -118,15 +186,13 @@ impl Listing {
             write_array(&mut out, rows).await;
             return Ok(Response::new(200, out));
         };
-        let (filtered, pages) = (rows.len(), rows.len().div_ceil(size));
-        if page > pages.max(1) {
-            let reason = format!("Page out of range, page: {page} page size: {size}, len: {filtered}");
-            return Err(Failure::new(400, "page_out_of_range", reason));
-        }
-        let items = rows.chunks(size).nth(page - 1).unwrap_or_default();
+        let (filtered, items) = match selection.filtered {
+            Some(filtered) => (filtered, &rows[..]),
+            None => (rows.len(), &rows[self.page_range(rows.len())?]),
+        };
         out = open_object(&json!({
             "total_count": total, "filtered_count": filtered, "item_count": items.len(),
-            "page": page, "page_size": size, "page_count": pages,
+            "page": page, "page_size": size, "page_count": filtered.div_ceil(size),
         }));
         write_member(&mut out, "items", items).await;
         yielding::for_each(rows, drop).await;
@@ -185,6 +251,36 @@ mod tests {
     fn nested_members_sort_and_select() {
         let expected = json!([{ "in": { "rate": 100 } }, { "in": { "rate": 10 } }, { "in": { "rate": 9 } }]);
         assert_eq!(list("sort=in.rate&sort_reverse=true&columns=in.rate,name.x,none"), Ok(expected));
+    }
+
+    #[test]
+    fn page_describes_only_its_items_and_equals_that_of_the_whole_list() {
+        let run = || async {
+            let items: Vec<_> = (0..25).map(|it| ((it % 3).to_string(), (it * 7 % 25).to_string())).collect();
+            let count = std::cell::Cell::new(0);
+            let describe = |(vhost, name): &(String, String)| {
+                count.set(count.get() + 1);
+                json!({ "vhost": vhost, "name": name, "length": name.len() })
+            };
+            for (query, described) in [
+                ("page=2&page_size=4", 4),
+                ("page=7&page_size=4&sort_reverse=true", 1),
+                ("page=2&page_size=4&sort=name&sort_reverse=true&name=1", 4),
+                ("page=1&name=none", 0),
+                ("page=2&page_size=4&sort=length", 25),
+            ] {
+                let listing =
+                    Listing::parse(&Request { target: format!("/?{query}"), ..Request::default() }).unwrap();
+                let whole = listing.all(items.iter().map(describe)).await.unwrap();
+                count.set(0);
+                let page = listing
+                    .described(&items, |(vhost, name)| (Some(vhost), Some(name)), &describe)
+                    .await
+                    .unwrap();
+                assert_eq!((page.body, count.get()), (whole.body, described), "{query}");
+            }
+        };
+        reactor::Builder::new("test").run(run).unwrap();
     }
 
     #[test]

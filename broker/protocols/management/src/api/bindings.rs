@@ -34,10 +34,13 @@ pub(super) async fn list(call: &Call<'_>, vhost: Option<&str>) -> Result {
     for vhost in call.vhosts(vhost)? {
         let declared = call.topology.bindings(vhost).flat_map(|bindings| bindings.all().cloned());
         let defaults = has_defaults.then(|| defaults(call, vhost)).into_iter().flatten();
-        visible.push((vhost, select_visible(call, vhost, defaults.chain(declared)).await));
+        let bindings = select_visible(call, vhost, defaults.chain(declared)).await;
+        visible.extend(bindings.into_iter().map(|binding| (vhost, binding)));
     }
     call.listing
-        .all(visible.iter().flat_map(|(vhost, all)| all.iter().map(move |it| describe(vhost, it))))
+        .described(&visible, |(vhost, _)| (Some(vhost.name.as_str()), None), &|(vhost, it)| {
+            describe(vhost, it)
+        })
         .await
 }
 
@@ -47,7 +50,7 @@ pub(super) async fn list_from(call: &Call<'_>, vhost: &str, source: &str) -> Res
         call.topology.bindings(vhost).flat_map(|bindings| bindings.with_source(&exchange.name).cloned());
     let defaults = exchange.name.is_empty().then(|| defaults(call, vhost)).into_iter().flatten();
     let bindings = select_visible(call, vhost, defaults.chain(declared)).await;
-    call.listing.all(bindings.iter().map(|binding| describe(vhost, binding))).await
+    call.listing.described(&bindings, |_| (None, None), &|binding| describe(vhost, binding)).await
 }
 
 pub(super) async fn list_to(call: &Call<'_>, target @ [vhost, kind, name]: Target<'_>) -> Result {

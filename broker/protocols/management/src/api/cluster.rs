@@ -2,8 +2,9 @@
 
 use broker_messaging::admin;
 use broker_messaging::auth::Role;
-use broker_messaging::stats::gather;
 use broker_messaging::stats::report::{ConnectionFilter, NodeReport, ResourceReport, Totals};
+use broker_messaging::stats::sums::Sum;
+use broker_messaging::stats::{gather, sums};
 use broker_metadata::image::Node;
 use serde_json::{Value, json};
 
@@ -40,14 +41,15 @@ const MEMORY_CATEGORIES: &str = "allocated_unused atom binary code connection_ch
 pub(super) async fn overview(call: &Call<'_>) -> Result {
     let vhosts = call.monitored_vhosts(None)?;
     let queues = queues::of_vhosts(call, &vhosts).await;
-    let (totals, nodes, reports) = futures_util::future::join3(
+    let (totals, nodes, by_vhost) = futures_util::future::join3(
         totals(call),
         gather::nodes(call.messaging),
-        gather::queues(call.messaging, &queues),
+        sums::by_vhost(call.messaging, &queues),
     )
     .await;
     let (totals, nodes) = (totals?, complete(nodes)?);
-    let sum = queues::sum(complete(reports)?).await;
+    let mut sum = Sum::default();
+    complete(by_vhost)?.values().for_each(|of_vhost| sum.add(of_vhost));
     let exchange_count = exchanges::of_vhosts(call, &vhosts).await.len();
     let exchange_types = EXCHANGE_TYPES
         .map(|(name, description)| json!({ "name": name, "description": description, "enabled": true }));
@@ -67,7 +69,7 @@ pub(super) async fn overview(call: &Call<'_>) -> Result {
         "rates_mode": "basic", "disable_stats": false, "enable_queue_totals": false,
         "default_queue_type": call.messaging.context.config.amqp.default_queue_type.as_deref().unwrap_or("classic"),
         "exchange_types": exchange_types, "listeners": listeners.collect::<Value>(), "contexts": [],
-        "message_stats": connections::message_stats(&totals.events), "queue_totals": sum.lengths(),
+        "message_stats": connections::message_stats(&totals.events), "queue_totals": queues::total_lengths(call, &sum),
         "object_totals": {
             "connections": totals.connections, "channels": totals.channels, "consumers": sum.consumers,
             "queues": queues.len(), "exchanges": exchange_count,

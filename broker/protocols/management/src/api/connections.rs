@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use broker_messaging::auth::Role;
 use broker_messaging::stats::report::{ChannelReport, ConnectionFilter, ConnectionReport};
-use broker_messaging::stats::{AMQP_1_0_PROTOCOL, Count, EVENTS, Event, gather};
+use broker_messaging::stats::{AMQP_1_0_PROTOCOL, Count, EVENTS, Event, gather, sums};
 use broker_metadata::access::audit::{self, Subject};
 use broker_server::operations::Gathered;
 use broker_server::yielding;
@@ -16,7 +16,8 @@ use crate::response::{Failure, Response, Result, complete};
 use crate::tables;
 
 pub(super) async fn list(call: &Call<'_>, vhost: Option<&str>) -> Result {
-    call.listing.all(visible(call, vhost).await?.into_iter().map(|it| connection(&it))).await
+    let all = visible(call, vhost).await?;
+    call.listing.described(&all, |it| (Some(it.vhost.as_str()), Some(it.name.as_str())), &connection).await
 }
 
 pub(super) async fn get(call: &Call<'_>, name: &str) -> Result {
@@ -39,7 +40,16 @@ pub(super) async fn close_of_user(call: &Call<'_>, user: &str) -> Result {
 }
 
 pub(super) async fn list_channels(call: &Call<'_>, vhost: Option<&str>) -> Result {
-    call.listing.all(visible(call, vhost).await?.iter().flat_map(channels)).await
+    let connections = visible(call, vhost).await?;
+    let named = connections
+        .iter()
+        .flat_map(|of| of.channels.iter().map(move |it| (of, it, channel_name(of, it.number))));
+    let all = yielding::collect(named).await;
+    call.listing
+        .described(&all, |(of, _, name)| (Some(of.vhost.as_str()), Some(name.as_str())), &|(of, it, _)| {
+            channel(of, it)
+        })
+        .await
 }
 
 pub(super) async fn channels_of(call: &Call<'_>, name: &str) -> Result {
@@ -52,9 +62,11 @@ pub(super) async fn get_channel(call: &Call<'_>, name: &str) -> Result {
     let found = connection.channels.iter().find(|it| channel_name(&connection, it.number) == name);
     let mut item = channel(&connection, found.ok_or_else(Failure::not_found)?);
     let queues = queues::of_vhosts(call, &call.monitored_vhosts(Some(&connection.vhost))?).await;
+    let queues = sums::consumed(call.messaging, &queues).await;
     let reports = complete(gather::queues(call.messaging, &queues).await)?;
     let connections = BTreeMap::from([((connection.gateway, connection.id), connection)]);
-    let consumers = queues::consumers(call, &queues, &reports, &connections)
+    let consumers = queues::consumers(&queues, &reports, &connections)
+        .map(|it| queues::consumer(call, it))
         .filter(|it| it["channel_details"]["name"] == name);
     item["consumer_details"] = yielding::collect(consumers).await.into();
     Ok(call.listing.one(item))

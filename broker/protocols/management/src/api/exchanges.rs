@@ -32,9 +32,12 @@ struct Stats {
 }
 
 pub(super) async fn list(call: &Call<'_>, vhost: Option<&str>) -> Result {
-    let exchanges = of_vhosts(call, &call.vhosts(vhost)?).await;
+    let all = of_vhosts(call, &call.vhosts(vhost)?).await;
+    let (exchanges, selection) =
+        call.listing.select(&all, |(vhost, it)| (Some(vhost.name.as_str()), Some(it.name.as_str()))).await?;
     let stats = stats(call, exchanges.iter().map(|(_, exchange)| *exchange)).await;
-    call.listing.all(exchanges.iter().map(|(vhost, exchange)| describe(call, vhost, exchange, &stats))).await
+    let items = exchanges.iter().map(|(vhost, exchange)| describe(call, vhost, exchange, &stats));
+    call.listing.selected(items, selection).await
 }
 
 /// Returns the exchanges of each virtual host in turn, except the ones that are hidden from the user.

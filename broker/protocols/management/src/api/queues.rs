@@ -7,6 +7,7 @@ use broker_config::ids::ShardAddress;
 use broker_messaging::declare;
 use broker_messaging::host::ConsumerStatus;
 use broker_messaging::stats::report::{ConnectionReport, QueueReport};
+use broker_messaging::stats::sums::{self, Sum};
 use broker_messaging::stats::{client_name, gather};
 use broker_metadata::access::{Action, VhostAction};
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage, QueueType};
@@ -24,32 +25,11 @@ use crate::pauses::{self, Pauses};
 use crate::response::{Failure, Response, Result, complete};
 use crate::tables;
 
-/// The sum of several queues.
-#[derive(Default)]
-pub(super) struct Sum {
-    pub(super) counts: QueueReport,
-    pub(super) consumers: usize,
-    /// The number of queues that are down, and therefore not included.
-    unavailable: usize,
-}
-
-impl Sum {
-    /// Returns the [`lengths`], with the number of queues that they lack.
-    pub(super) fn lengths(&self) -> Value {
-        let mut lengths = lengths(&self.counts);
-        if self.unavailable > 0 {
-            lengths["unavailable_queues"] = self.unavailable.into();
-        }
-        lengths
-    }
-}
-
 pub(super) async fn list(call: &Call<'_>, vhost: Option<&str>) -> Result {
-    let (mut queues, mut removed) = (Vec::new(), 0);
-    yielding::for_each(of_vhosts(call, &call.vhosts(vhost)?).await, |queue| {
-        if call.listing.matches(&queue.name) { queues.push(queue) } else { removed += 1 }
-    })
-    .await;
+    let all = of_vhosts(call, &call.vhosts(vhost)?).await;
+    let (selected, selection) =
+        call.listing.select(&all, |it| (Some(it.vhost.as_str()), Some(it.name.as_str()))).await?;
+    let queues = yielding::collect(selected.into_iter().cloned()).await;
     let reports = reports(call, &queues).await;
     let pauses = pauses::gather_for(&call.messaging.context, &reports).await;
     let dead = count_dead_letters(call, &queues).await;
@@ -57,7 +37,7 @@ pub(super) async fn list(call: &Call<'_>, vhost: Option<&str>) -> Result {
         .iter()
         .zip(reports.found)
         .map(|(queue, report)| describe(call, queue, report.as_ref(), &pauses, &dead));
-    call.listing.remaining(items, removed).await
+    call.listing.selected(items, selection).await
 }
 
 pub(super) async fn get(call: &Call<'_>, vhost: &str, name: &str) -> Result {
@@ -75,7 +55,9 @@ pub(super) async fn get(call: &Call<'_>, vhost: &str, name: &str) -> Result {
         // Autoscalers poll this path for the length, which is known even if the node of a consumer is silent.
         add_missing_nodes(&mut item, &connections.missing_nodes);
         if let Ok(connections) = connections.complete() {
-            let consumers = report.consumers.iter().filter_map(|it| consumer(call, queue, it, &connections));
+            let reports = [Some(report)];
+            let consumers =
+                consumers(std::slice::from_ref(queue), &reports, &connections).map(|it| consumer(call, it));
             item["consumer_details"] = yielding::collect(consumers).await.into();
         }
     }
@@ -118,24 +100,25 @@ pub(super) async fn protect(call: &Call<'_>, vhost: &str, name: &str, is_protect
 }
 
 pub(super) async fn list_consumers(call: &Call<'_>, vhost: Option<&str>) -> Result {
-    let queues = of_vhosts(call, &call.monitored_vhosts(vhost)?).await;
+    let queues = sums::consumed(call.messaging, &of_vhosts(call, &call.monitored_vhosts(vhost)?).await).await;
     let reports = complete(gather::queues(call.messaging, &queues).await)?;
     let connections = complete(gather::consumer_connections(call.messaging, reports.iter().flatten()).await)?;
-    call.listing.all(consumers(call, &queues, &reports, &connections)).await
+    let all = yielding::collect(consumers(&queues, &reports, &connections)).await;
+    call.listing.described(&all, |_| (None, None), &|it| consumer(call, *it)).await
 }
 
-/// Describes the consumers of `queues` that belong to one of `connections`.
+/// A consumer with its queue and its connection.
+pub(super) type Consumer<'a> = (&'a QueueDefinition, &'a ConsumerStatus, &'a ConnectionReport);
+
+/// Returns the consumers of `queues` that belong to one of `connections`.
 pub(super) fn consumers<'a>(
-    call: &'a Call<'a>,
     queues: &'a [Arc<QueueDefinition>],
     reports: &'a [Option<QueueReport>],
     connections: &'a BTreeMap<(ShardAddress, u64), ConnectionReport>,
-) -> impl Iterator<Item = Value> {
+) -> impl Iterator<Item = Consumer<'a>> {
     queues.iter().zip(reports).flat_map(move |(queue, report)| {
-        report
-            .iter()
-            .flat_map(|report| &report.consumers)
-            .filter_map(move |it| consumer(call, queue, it, connections))
+        let consumers = report.iter().flat_map(|report| &report.consumers);
+        consumers.filter_map(move |it| Some((&**queue, it, connections.get(&(it.gateway, it.connection))?)))
     })
 }
 
@@ -163,20 +146,24 @@ fn describing<'a>(vhost: &'a str, queue: &'a str) -> Action<'a> {
     Action::InVhost(vhost, VhostAction::Administer(Access::Describe, queue))
 }
 
-pub(super) async fn sum(reports: impl IntoIterator<Item = Option<QueueReport>>) -> Sum {
-    let mut sum = Sum::default();
-    yielding::for_each(reports, |report| match report {
-        Some(report) => {
-            sum.counts.add_counts(&report);
-            sum.consumers += report.consumers.len();
-        }
-        None => sum.unavailable += 1,
-    })
-    .await;
-    sum
+/// Returns the [`lengths`] of a sum, with the number of queues that they lack.
+pub(super) fn total_lengths(call: &Call<'_>, sum: &Sum) -> Value {
+    let mut lengths = lengths(&sum.counts);
+    if sum.unavailable > 0 {
+        lengths["unavailable_queues"] = sum.unavailable.into();
+    }
+    mark_if_stale(call, &mut lengths);
+    lengths
 }
 
-pub(super) fn lengths(report: &QueueReport) -> Value {
+/// Marks the figures of a node without a controller, whose queues may have other leaders by now.
+fn mark_if_stale(call: &Call<'_>, item: &mut Value) {
+    if !call.messaging.context.has_controller() {
+        item["stale"] = true.into();
+    }
+}
+
+fn lengths(report: &QueueReport) -> Value {
     let mut all = report.ready;
     all += report.unacknowledged;
     counts([
@@ -329,6 +316,9 @@ fn describe(
     if queue.kind == QueueType::Quorum || queue.is_jms() {
         item["delivery_limit"] = queue.settings.delivery_limit.map_or(json!("unlimited"), Value::from);
     }
+    if queue.topic().is_some() {
+        mark_if_stale(call, &mut item);
+    }
     let Some(report) = report else { return item };
     extend(&mut item, lengths(report));
     if call.has_stats() {
@@ -397,14 +387,7 @@ fn placement(call: &Call<'_>, queue: &QueueDefinition) -> Value {
     })
 }
 
-/// Describes a consumer, unless its connection is unknown.
-fn consumer(
-    call: &Call<'_>,
-    queue: &QueueDefinition,
-    consumer: &ConsumerStatus,
-    connections: &BTreeMap<(ShardAddress, u64), ConnectionReport>,
-) -> Option<Value> {
-    let connection = connections.get(&(consumer.gateway, consumer.connection))?;
+pub(super) fn consumer(call: &Call<'_>, (queue, consumer, connection): Consumer<'_>) -> Value {
     let default_timeout_ms = call.messaging.context.config.amqp.consumer_timeout_ms;
     let is_single = queue.settings.has_single_active_consumer || consumer.is_single_active();
     let activity = match (is_single, consumer.is_active) {
@@ -414,7 +397,7 @@ fn consumer(
     };
     let (host, port) = &connection.peer;
     let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-    Some(json!({
+    json!({
         "queue": { "name": queue.name.as_str(), "vhost": queue.vhost.as_str() },
         "channel_details": connections::channel_details(connection, consumer.channel),
         "consumer_tag": consumer.tag, "ack_required": !consumer.no_ack, "exclusive": consumer.is_exclusive,
@@ -424,5 +407,5 @@ fn consumer(
         "client_name": client_name(&connection.client_properties), "client_address": address,
         "messages_unacknowledged": consumer.unacknowledged,
         "seconds_since_ack": consumer.since_acknowledgement_ms.map(|elapsed_ms| elapsed_ms / 1_000),
-    }))
+    })
 }

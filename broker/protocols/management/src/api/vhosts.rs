@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use broker_messaging::admin;
-use broker_messaging::stats::gather;
+use broker_messaging::stats::sums;
 use broker_metadata::messaging::vhost::{Vhost, VhostAttributes};
 use serde_json::{Value, json};
 
@@ -84,13 +84,12 @@ pub(super) fn definition(vhost: &Vhost) -> Value {
 async fn describe(call: &Call<'_>, vhosts: &[&Arc<Vhost>]) -> impl Iterator<Item = Value> + use<> {
     let image = &call.topology.image;
     let queues = if call.has_stats() { queues::of_vhosts(call, vhosts).await } else { Vec::new() };
-    let gathered = gather::queues(call.messaging, &queues).await;
+    let mut gathered = sums::by_vhost(call.messaging, &queues).await;
     let state = |node: i32, is_live| {
         if is_live && !gathered.missing_nodes.contains(&node) { "running" } else { "nodedown" }
     };
     let cluster_state: Value =
         image.nodes().map(|node| (node_name(node.id.0), state(node.id.0, image.is_live(node.id)))).collect();
-    let mut reports = queues.iter().zip(gathered.found).peekable();
     let mut described = Vec::new();
     for vhost in vhosts {
         let mut item = definition(vhost);
@@ -100,9 +99,8 @@ async fn describe(call: &Call<'_>, vhosts: &[&Arc<Vhost>]) -> impl Iterator<Item
         );
         add_missing_nodes(&mut item, &gathered.missing_nodes);
         if call.has_stats() && gathered.missing_nodes.is_empty() {
-            let own = std::iter::from_fn(|| reports.next_if(|(queue, _)| queue.vhost == vhost.name));
-            let sum = queues::sum(own.map(|(_, report)| report)).await;
-            extend(&mut item, sum.lengths());
+            let sum = gathered.found.remove(vhost.name.as_str()).unwrap_or_default();
+            extend(&mut item, queues::total_lengths(call, &sum));
             item["message_stats"] = queues::message_stats(&sum.counts);
         }
         described.push(item);

@@ -28,8 +28,7 @@ pub(super) async fn describe(context: &Rc<Context>, request: &IncomingRequest) -
     }
     let mut status = NodeStatus {
         node_id: image.local_node().0,
-        has_controller: !context.is_isolated()
-            && context.replica_manager.as_ref().is_none_or(|manager| manager.controller().is_some()),
+        has_controller: context.has_controller(),
         verdict: health.as_ref().map_or(Verdict::Unavailable, Health::verdict) as i8,
         reasons: health.iter().flat_map(Health::public_reasons).map(Str::from).collect(),
         ..Default::default()

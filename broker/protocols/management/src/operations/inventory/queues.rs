@@ -44,10 +44,15 @@ pub(super) async fn list(graph: &Graph<'_>, request: ListQueues) -> Reply<Page<Q
         yielding::collect(queues.iter().map(|queue| names(graph, queue))).await
     } else {
         let reports = gather::queues(&call.messaging, &queues).await;
+        let has_controller = call.caller.context.has_controller();
         let pauses = pauses::gather_for(&call.caller.context, &reports).await;
         missing_nodes.extend(&pauses.missing_nodes);
         let rows = queues.iter().zip(&reports.found).map(|(queue, report)| Queue {
-            figures: Some(figures(graph, queue, report.as_ref(), &pauses.found)),
+            figures: Some(if has_controller || queue.topic().is_none() {
+                figures(graph, queue, report.as_ref(), &pauses.found)
+            } else {
+                QueueFigures { state: "unknown".to_owned(), ..figures(graph, queue, None, &pauses.found) }
+            }),
             ..names(graph, queue)
         });
         yielding::collect(rows).await

@@ -90,6 +90,9 @@ impl State {
         else {
             return;
         };
+        if queue.len() == 0 {
+            self.backlogged.insert(id);
+        }
         match record {
             Record::Enqueue(_, sequence, entry) => queue.insert(*sequence, entry, &mut self.messages),
             Record::Received(_, sequence) => queue.mark_received(*sequence),
@@ -123,6 +126,11 @@ impl State {
         self.memory.total += metadata.bytes();
         self.by_key.insert(metadata.name(), id);
         self.deadlines.extend(metadata.deadline_ms().map(|deadline_ms| (deadline_ms, id)));
+        if let Presence::Offline { since_ms } = metadata.presence
+            && !metadata.is_retired()
+        {
+            self.offline.insert((since_ms, id));
+        }
         if let Presence::Online { gateway, connection, .. } = metadata.presence {
             self.gateways.entry(gateway).or_default().connections.insert(connection, id);
         }
@@ -154,6 +162,9 @@ impl State {
         if let Some(deadline_ms) = metadata.deadline_ms() {
             self.deadlines.remove(&(deadline_ms, id));
         }
+        if let Presence::Offline { since_ms } = metadata.presence {
+            self.offline.remove(&(since_ms, id));
+        }
         if let Presence::Online { gateway, connection, .. } = metadata.presence
             && let Some(gateway) = self.gateways.get_mut(&gateway)
         {
@@ -171,6 +182,7 @@ impl State {
         }
         self.subscription_count -= session.subscriptions.len();
         self.backlog.near_limit.remove(&id);
+        self.backlogged.remove(&id);
         session.queue.clear(&mut self.messages);
     }
 

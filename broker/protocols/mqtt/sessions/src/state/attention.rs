@@ -72,11 +72,11 @@ impl State {
         after_ms: i64,
     ) -> Option<SessionId> {
         let (mut last, protocol) = (None, ClientProtocol::Mqtt.name());
-        for (id, session) in
-            self.sessions.range((after.map_or(Unbounded, Excluded), Unbounded)).take(SESSIONS_PER_STEP)
+        for id in
+            self.backlogged.range((after.map_or(Unbounded, Excluded), Unbounded)).take(SESSIONS_PER_STEP)
         {
             last = Some(*id);
-            let Session { metadata, queue, .. } = &**session;
+            let Session { metadata, queue, .. } = &*self.sessions[id];
             if queue.len() == 0 || metadata.is_retired() {
                 continue;
             }

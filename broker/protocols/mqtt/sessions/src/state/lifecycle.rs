@@ -97,16 +97,23 @@ impl State {
         Some(from)
     }
 
-    /// Checks whether the next few sessions are abandoned or have expired messages.
+    /// Ends some abandoned sessions, and checks whether the next few backlogs have expired messages.
     pub(crate) fn sweep(&mut self) {
         for _ in 0..SESSIONS_PER_SWEEP {
-            let Some((&id, _)) = self.sessions.range(self.sweep_from..).next() else {
+            let Some(&(_, longest_away)) = self.offline.first() else { break };
+            if self.is_step_over() || !self.end_if_abandoned(longest_away) {
+                break;
+            }
+        }
+        for _ in 0..SESSIONS_PER_SWEEP {
+            let Some(&id) = self.backlogged.range(self.sweep_from..).next() else {
                 self.sweep_from = SessionId::default();
                 return;
             };
             self.sweep_from = SessionId(id.0 + 1);
-            if !self.end_if_abandoned(id) {
-                self.sweep_queue(id);
+            self.sweep_queue(id);
+            if self.sessions.get(&id).is_none_or(|session| session.queue.len() == 0) {
+                self.backlogged.remove(&id);
             }
             if self.is_step_over() {
                 return;

@@ -128,6 +128,10 @@ pub(crate) struct State {
     pub(crate) expiry_max_s: Option<u32>,
     /// The offline sessions by [`SessionMetadata::deadline_ms`].
     deadlines: BTreeSet<(i64, SessionId)>,
+    /// The offline sessions that are not retired, by the time of their disconnection.
+    offline: BTreeSet<(i64, SessionId)>,
+    /// The sessions that have had queued messages since their last sweep. The periodic passes visit no others.
+    backlogged: BTreeSet<SessionId>,
     /// The session at which the next sweep starts.
     sweep_from: SessionId,
     /// A session that has lost queued messages since the caller last took this value.
@@ -227,6 +231,8 @@ impl State {
             will_copies: WillCopies::default(),
             expiry_max_s: None,
             deadlines: BTreeSet::new(),
+            offline: BTreeSet::new(),
+            backlogged: BTreeSet::new(),
             sweep_from: SessionId::default(),
             overflowed: None,
             journal: Journal::default(),

@@ -33,6 +33,16 @@ fn one_session_leaves_room_for_the_other_devices_of_its_user() {
 }
 
 #[test]
+fn sweep_skips_sessions_without_messages() {
+    let mut harness = Harness::new();
+    harness.connect(client("online"));
+    let (connection, _) = harness.connect(Connect { expiry_s: u32::MAX, ..client("away") });
+    harness.lose(connection);
+    harness.step(State::sweep);
+    assert_eq!((harness.state.backlogged.len(), harness.state.offline.len()), (0, 1));
+}
+
+#[test]
 fn expiry_limit_applies_to_sessions_that_are_already_offline() {
     let mut harness = Harness::new();
     harness.connect(client("online"));
