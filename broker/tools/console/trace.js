@@ -62,7 +62,7 @@ export function where(id) {
     STATE_COLUMN,
     "deliveries",
     { key: "detail", show: (row) => (row.dead_letter ? ["as ", link("where", row.dead_letter)] : row.detail) },
-    optionalColumn("revive", { title: "Actions", show: (row) => row.revive?.() }),
+    optionalColumn("dead", { title: "Actions", show: ({ group, dead }) => dead && reviveRecord(group, dead, toRow(dead)) }),
   ]);
   records.hidden = groups.hidden = true;
   async function refresh(read) {
@@ -78,8 +78,8 @@ export function where(id) {
     const queues = holders.map(({ vhost, group: name }) => ({ vhost, name }));
     records.show(report.records.map((record) => ({ ...toRow(record), queues })));
     const last = report.records.at(-1);
-    const revive = ({ type, state, group }) => (type === "share" && state === "dead" ? () => reviveRecord(group, last, toRow(last)) : null);
-    groups.show(report.groups.map((row) => ({ ...row, revive: revive(row) })));
+    const isDead = ({ type, state }) => type === "share" && state === "dead";
+    groups.show(report.groups.map((row) => ({ ...row, dead: isDead(row) ? last : null })));
   }
   const trace = h("section", {}, h("h2", {}, "See what became of a record"), form, story);
   return { title: "Find a message", parts: id ? [trace, records, groups] : [lookUpSection(), trace], refresh };

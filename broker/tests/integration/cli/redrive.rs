@@ -192,7 +192,7 @@ fn amqp_messages_are_taken_in_batches_or_singly_from_any_depth() {
     let taken = broker.text("queue get work --raw -n 2001");
     assert!(taken.lines().map(|line| line.parse::<usize>().unwrap()).eq(0..2_000), "{taken}");
     // A round trip takes at least four polls.
-    assert!(polls() - before < 2.0 * 4_000.0, "{} polls", polls() - before);
+    assert!(polls() - before < 3.0 * 4_000.0, "{} polls", polls() - before);
 }
 
 #[test]

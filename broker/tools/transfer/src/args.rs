@@ -399,7 +399,7 @@ pub struct RedriveArgs {
     #[arg(long, value_name = "GROUP", group = "copying")]
     pub from_group: Option<String>,
     /// Redrive only this record, as `queue dead-letters` names it: PARTITION/OFFSET in a topic, where later runs skip it,
-    /// OFFSET@DIGEST in an AMQP queue, or TOPIC/PARTITION/OFFSET if a share group gave it up without a dead-letter topic
+    /// OFFSET@DIGEST in an AMQP queue, or TOPIC/PARTITION/OFFSET if it was given up without a dead-letter topic
     #[arg(long, group = "copying", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     #[arg(conflicts_with_all = ["from_group", "cursor", "max", "filter", "msg_id"])]
     pub record: Option<String>,

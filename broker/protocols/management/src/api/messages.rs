@@ -308,13 +308,13 @@ async fn write_message(out: &mut String, message: &Message, state: &str, format:
     // Writing to a `String` cannot fail.
     let _ = write!(
         out,
-        r#"{separator}{{{state},"exchange":{},"routing_key":{},"properties":{},"payload_bytes":{},"payload_encoding":"{}","payload":""#,
+        r#"{separator}{{{state},"exchange":{},"routing_key":{},"properties":{},"#,
         Value::from(message.exchange().as_str()),
         Value::from(message.routing_key().as_str()),
         Value::from(properties_to_json(&message.properties())),
-        message.body.len(),
-        if text.is_some() { "string" } else { "base64" },
     );
+    let (bytes, encoding) = (message.body.len(), if text.is_some() { "string" } else { "base64" });
+    let _ = write!(out, r#""payload_bytes":{bytes},"payload_encoding":"{encoding}","payload":""#);
     if let Some(mut rest) = text {
         while !rest.is_empty() {
             let end = (limits::CHUNK_BYTES..rest.len()).find(|index| rest.is_char_boundary(*index));

@@ -42,8 +42,8 @@ pub(crate) fn run(args: &RedriveArgs) -> Result<(), CliError> {
         && (args.to.is_some() || args.rate.is_some() || args.max.is_some() || args.cursor.is_some())
     {
         return Err(CliError::Usage(format!(
-            "the records that group {name} gave up without a dead-letter topic are revived in place; omit --to, --rate, \
-             --max and --cursor"
+            "the records that group {name} gave up without a dead-letter topic are revived in place; omit --to, \
+             --rate, --max and --cursor"
         )));
     }
     let (dead, group) = (from.is_none(), from.is_none().then(|| name.clone()));
