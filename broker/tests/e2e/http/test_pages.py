@@ -37,6 +37,7 @@ class Pages(ProxyTest):
         self.assertEqual((values(page), page.headers["Corelane-Skipped"]), (LINES[150:250], "50"))
         self.broker.cli("topic", "delete", topic)
         self.broker.cli("topic", "create", topic, "--partitions", 1)
+        self.eventually(lambda: self.proxy.request("GET", f"/topics/{topic}").ok)
         self.fill(topic, ["new"] * len(LINES))
         self.assertEqual(values(self.get(topic, cursor=page.headers["Corelane-Cursor"], limit=1)), ["new"])
 
