@@ -14,7 +14,7 @@ use super::state::Timer;
 /// How long before its due time a record is kept at most.
 const LEAD_MS_MAX: i64 = 60_000;
 
-/// Copies of the committed records of one replica that are due soon. They take at most as much memory as they leave free.
+/// Copies of the committed records of one replica that are due soon. They take at most half of the available memory.
 pub(super) struct ReadAhead {
     records: BTreeMap<Timer, StoredRecord>,
     /// The leadership under which the records were read.
