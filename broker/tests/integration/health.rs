@@ -69,8 +69,6 @@ fn all_views_agree_while_nodes_fail() {
     [&first, &second, &third].into_iter().for_each(Broker::wait_ready);
     Admin::new(&first).try_create(&NewTopic::new("orders", 3, TopicReplication::Fixed(3))).unwrap();
     await_verdict(&first, "healthy", &[]);
-    let (code, _, stderr) = run(&first, "queue create jobs --source orders --protocol amqp");
-    assert_eq!(code, 0, "{stderr}");
 
     third.kill();
     let status = await_verdict(&first, "degraded", &["node 3 is down", "under-replicated: 3 partitions"]);
@@ -85,9 +83,6 @@ fn all_views_agree_while_nodes_fail() {
     eventually("the metrics list both nodes", || sum(&first, "corelane_node_down") == 2.0);
     let (_, topic, stderr) = run(&first, "topic describe orders");
     assert_eq!(column(&topic["partitions"], "leader"), json!([null, null, null]), "{stderr}");
-    let (_, queues, stderr) = run(&first, "queue list --protocol amqp");
-    assert_eq!((&queues[0]["state"], &queues[0]["ready"]), (&json!("unknown"), &Value::Null), "{stderr}");
-    assert!(stderr.contains("no controller"), "{stderr}");
 
     for node in [&mut second, &mut third] {
         node.relaunch(Duration::ZERO);

@@ -274,7 +274,7 @@ mod tests {
                 let whole = listing.all(items.iter().map(describe)).await.unwrap();
                 count.set(0);
                 let page = listing
-                    .described(&items, |(vhost, name)| (Some(vhost), Some(name)), &describe)
+                    .described(&items, |(vhost, name)| (Some(vhost.as_str()), Some(name.as_str())), &describe)
                     .await
                     .unwrap();
                 assert_eq!((page.body, count.get()), (whole.body, described), "{query}");

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::thread;
 
 use serde_json::{Value, json};
-use testkit::{eventually, free_port};
+use testkit::{Cli, eventually, free_port};
 use wire::amqp::method::{BasicConsume, QueueDeclare};
 use wire_amqp10::{
     AMQP_HEADER, Close, Frame, Open, Performative, SASL_HEADER, SaslInit, condition, put_frame,
@@ -241,6 +241,22 @@ impl JmsClient {
         self.0.read_exact(&mut frame[size.len()..]).unwrap();
         Frame::decode(frame.into()).unwrap().body.unwrap_or_else(|| self.receive())
     }
+}
+
+#[test]
+fn figures_of_a_node_without_a_quorum_are_marked() {
+    let [first, mut second, mut third] = start_cluster(&[]);
+    let cli = Cli::new(first.broker.bootstrap());
+    cli.ok("queue create jobs");
+    assert_eq!(get(&first, "queues/%2F/jobs").1["stale"], Value::Null);
+    second.broker.kill();
+    third.broker.kill();
+    eventually("the mark", || get(&first, "queues/%2F/jobs?disable_stats=true").1["stale"] == true);
+    let output = cli.run(&["queue", "list", "--protocol", "amqp", "--json"], "");
+    let (rows, notes): (Value, _) =
+        (serde_json::from_slice(&output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap());
+    assert_eq!((&rows[0]["state"], &rows[0]["ready"]), (&json!("unknown"), &Value::Null), "{notes}");
+    assert!(notes.contains("no controller"), "{notes}");
 }
 
 /// Starts nodes with two, three and four shards, and waits until each knows the others as live.
