@@ -175,7 +175,13 @@ impl<'a> Search<'a> {
         }
         let Some(after) = self.after() else { return };
         let old = before.group_overrides(group);
-        let Some(cause) = of_group(old, after.group_overrides(group), self.config) else { return };
+        let new = after.group_overrides(group);
+        let has_filter = |overrides| ShareConfig::resolve(overrides, &self.config.queue).filter.is_some();
+        let releases_skipped = has_filter(old)
+            && !has_filter(new)
+            && before.topics_of_group(group).iter().any(|id| before.protects_backlogs(&Uuid(*id)));
+        let released = releases_skipped.then_some("what its filter has skipped would count as consumed");
+        let Some(cause) = of_group(old, new, self.config).or(released) else { return };
         let mut topics = before.topics_of_group(group).iter().filter_map(|id| before.topic_by_id(&Uuid(*id)));
         // A group without settings is probably new. If it is not, most topics keep what it skips.
         if old.is_some() || topics.any(|topic| topic.config.retention_consumed) {

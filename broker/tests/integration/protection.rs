@@ -106,7 +106,9 @@ fn protected_group_protects_every_topic_that_it_reads() {
     broker.stop();
     broker.restart();
     assert!(cli.fails("topic delete jobs --force -y").contains("the protected group 'workers'"));
+    assert!(cli.ok("topic unprotect jobs").contains("only by group workers"));
     cli.ok("queue unprotect workers");
+    assert_eq!(cli.ok("topic unprotect jobs"), "unprotected topic jobs\n");
     cli.ok("topic delete jobs later --force -y");
 }
 
@@ -125,7 +127,26 @@ fn filters_cannot_trim_a_protected_topic() {
     eventually("the unprotected topic is trimmed", || cli.ok("consume loose --exit").is_empty());
     assert_eq!(cli.ok("consume jobs --exit"), "a\nb\n");
     cli.ok("config set --group loose-paid share.filter=eu");
-    assert_protected(&cli, &["config set --group jobs-paid share.filter=eu"]);
+    assert_protected(
+        &cli,
+        &["config set --group jobs-paid share.filter=eu", "config unset --group jobs-paid share.filter"],
+    );
+    cli.ok("config unset --group loose-paid share.filter");
+}
+
+#[test]
+fn queue_that_follows_filters_starts_at_the_oldest_record() {
+    let broker = Broker::spawn(&SETTINGS);
+    let cli = broker.cli();
+    for topic in ["jobs", "events"] {
+        cli.ok(&format!("topic create {topic} -p 1 -c retention.consumed=true -c deletion.protection=true"));
+        cli.ok_with_input(&format!("produce {topic}"), "a\n");
+        cli.ok(&format!("queue create {topic}-paid --topic {topic} --filter paid"));
+    }
+    cli.ok("config set --group late share.auto.offset.reset=latest --force");
+    assert_eq!(cli.ok("consume jobs --share-group late --count 1"), "a\n");
+    cli.ok("queue create next --source events --arg x-stream-offset=next");
+    assert_eq!(cli.ok("queue get next --raw"), "a");
 }
 
 #[test]
@@ -165,14 +186,21 @@ fn protected_topic_keeps_what_its_readers_have_not_finished() {
         "topic create jobs -p 1 -c retention.consumed=true",
         "queue create workers --topic jobs",
         "queue create audit --source jobs",
-        "group reset billing --force -t jobs --to 0 -y",
+        "group reset billing --force -t jobs -t waiting --to 0 -y",
         "topic protect table jobs",
     ] {
         cli.ok(line);
     }
+    for topic in ["jobs", "waiting"] {
+        cli.ok_with_input(&format!("produce {topic}"), "a\n");
+    }
+    cli.ok("group reset billing -t waiting --to end -y");
+    cli.ok("group reset billing --to beginning -y");
     assert_protected(
         &cli,
         &[
+            "group reset billing --to end -y",
+            "group reset billing --shift-by 1 -y",
             "topic alter waiting -c retention.ms=14d -y",
             "config set log.retention.ms=14d -y",
             "topic alter table -c min.compaction.lag.ms=0 -y",
@@ -237,6 +265,7 @@ fn protected_amqp_queue_outlives_every_kind_of_deletion() {
     assert_eq!(cli.ok("queue get audit --raw").trim(), "a");
     cli.ok("queue unprotect mail --vhost shop");
     cli.ok("amqp vhost delete shop -y");
+    assert!(cli.ok("topic unprotect events").contains("only by queue audit"));
     cli.ok("queue unprotect audit");
     cli.ok("topic delete events --force -y");
 }

@@ -28,7 +28,7 @@ pub struct SharePartition(Rc<Queue>);
 
 impl SharePartition {
     /// Returns the share-partition of a queue on a partition that this shard leads. If there is none, it is created
-    /// at the log start offset or, with `skips_backlog`, at the end of the log.
+    /// at the log start offset or, with `skips_backlog`, at the end of the log, unless that would trim a protected topic.
     ///
     /// This waits for as long as the share coordinator is unavailable. The call is cancel-safe.
     ///
@@ -43,6 +43,7 @@ impl SharePartition {
         skips_backlog: bool,
     ) -> Result<Self, ErrorCode> {
         let (owner, group) = (Owner::load(features, partition).await?, definition.group());
+        let skips_backlog = skips_backlog && !owner.protects_unmatched(&features.context);
         if skips_backlog && owner.queue(&group).is_none() {
             owner.partition.settle_early_acks().await?;
             owner.journal.check_open()?;

@@ -133,10 +133,8 @@ async fn apply(features: &Rc<Features>, owner: &Owner, group: &Str, command: Que
             return describe(owner, group).await;
         }
         QueueCommand::Initialize(stamp, start) => {
-            // A first queue that started later would trim the topic.
-            let keeps_all = features.context.shard.image().protects_backlogs(&partition.id.topic)
-                && owner.queues().is_empty();
-            let start = if keeps_all { QueueStart::Earliest } else { start };
+            let start =
+                if owner.protects_unmatched(&features.context) { QueueStart::Earliest } else { start };
             let offset = start_offset(&features.context, partition, group, start).await?;
             let stamp = check_stamp(owner, group, stamp)?;
             match owner.queue(group) {

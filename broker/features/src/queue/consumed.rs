@@ -166,15 +166,18 @@ impl Owner {
     }
 
     /// Returns whether the topic is protected and all its queues have filters, so that none may have received a record
-    /// that all have finished.
-    fn protects_unmatched(&self, context: &Context) -> bool {
+    /// that all have finished. A new queue then starts at the oldest record, because it may end this state.
+    pub(super) fn protects_unmatched(&self, context: &Context) -> bool {
         let (image, topic) = (context.shard.image(), self.partition.id.topic);
         if !image.protects_backlogs(&topic) {
             return false;
         }
         let filtered = image.messaging().queues_of_topic(&topic).filter(|it| it.settings.filter.is_some());
         let filtered: BTreeSet<_> = filtered.map(|definition| definition.group()).collect();
-        self.queues().iter().all(|queue| queue.config().filter.is_some() || filtered.contains(&queue.group))
+        // Each request of a POP consumer has its own filter.
+        self.queues().iter().all(|queue| {
+            queue.config().filter.is_some() || filtered.contains(&queue.group) || queue.driver.pop().is_some()
+        })
     }
 
     /// Raises [`Self::deleted_end`] as far as the readers allow, up to `end`.

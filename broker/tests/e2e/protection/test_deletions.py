@@ -58,6 +58,12 @@ class ProtectedBacklogs(BrokerTest):
         self.assert_refused(1)
         self.client.call(DELETE_GROUP, **fields).ok()
 
+    def test_consumer_group_is_not_moved_forward(self) -> None:
+        self.commit()
+        fields = {"topic": self.topic, "group": self.group, "timestamp": -1, "isForce": True}
+        self.assertIn("protected", self.client.call(RESET_OFFSET, **fields).remark)
+        self.assert_refused(1)
+
     def test_pop_group_is_not_moved_forward(self) -> None:
         self.eventually(lambda: self.client.pop(self.group, self.topic, pollTime=1000).popped, "a pop")
         fields = {"topic": self.topic, "group": self.group, "timestamp": -1}

@@ -253,8 +253,9 @@ pub(super) fn move_offsets(
         let group = ShareGroup::find(cluster, id)?;
         group.map(|group| Ok((group.members.len(), group.start_offsets()?))).transpose()
     })?;
-    let apply = if shared.is_some() { share_group::set_start_offsets } else { commit };
-    let found = if shared.is_some() { shared } else { committed_offsets(cluster, id)? };
+    let is_shared = shared.is_some();
+    let apply = if is_shared { share_group::set_start_offsets } else { commit };
+    let found = if is_shared { shared } else { committed_offsets(cluster, id)? };
     let (members, committed) = match found {
         Some(found) => found,
         None if args.force => (0, Offsets::new()),
@@ -281,6 +282,13 @@ pub(super) fn move_offsets(
                     committed.get(&(name.clone(), *index)).map(|offset| offset.saturating_add(shift));
                 shifted.map(|shifted| *end = shifted.max(starts[index]).min(*end)).is_some()
             });
+        }
+        let skips = |(index, offset): (&i32, &i64)| {
+            committed.get(&(name.clone(), *index)).is_some_and(|position| offset > position)
+        };
+        // The broker cannot tell this commit from that of a consumer.
+        if !is_shared && positions.iter().any(skips) {
+            protection::check_backlog(cluster, id, &name)?;
         }
         new_offsets.extend(positions.into_iter().map(|(index, offset)| ((name.clone(), index), offset)));
     }

@@ -6,11 +6,16 @@ use broker_client::configs::{self, config_target};
 use broker_client::error::CliError;
 use broker_client::output;
 use broker_client::queue_settings;
+use broker_client::share_group::ShareGroup;
 use broker_command_line::CommandLine;
-use broker_config::topic_config::DELETION_PROTECTION;
+use broker_config::group::REDRIVE_GROUP_SUFFIX;
+use broker_config::topic_config::{DELETION_PROTECTION, MIRROR_SOURCE};
+use broker_operations::inventory::Participant;
 use wire::kafka::describe_configs::DescribeConfigsResourceResult as Setting;
 
-use super::config;
+use super::amqp::api::Api;
+use super::inventory::topic_usage;
+use super::{amqp, config};
 
 /// Returns whether the settings of a topic or group protect it.
 pub(super) fn is_set(settings: &[Setting]) -> bool {
@@ -46,11 +51,51 @@ pub(super) fn check_group(cluster: &mut Cluster, action: &str, id: &str) -> Resu
     Ok(())
 }
 
+/// Fails if a group must not skip records of a topic, for its own sake or because that would trim a protected topic.
+pub(super) fn check_backlog(cluster: &mut Cluster, id: &str, topic: &str) -> Result<(), CliError> {
+    check_group(cluster, "skip records of", id)?;
+    let settings = configs::describe(cluster, &config_target(topic)).unwrap_or_default();
+    let has = |name: &str, accepts: fn(&str) -> bool| {
+        settings.iter().any(|it| it.name == name && it.value.as_deref().is_some_and(accepts))
+    };
+    if has("retention.consumed", |value| value.eq_ignore_ascii_case("true"))
+        && !has(MIRROR_SOURCE, |value| !value.is_empty())
+        && !id.ends_with(REDRIVE_GROUP_SUFFIX)
+    {
+        check_topic(cluster, "skip records of", topic)?;
+    }
+    Ok(())
+}
+
 pub(super) fn set_on_topics(names: &[String], is_protected: bool) -> Result<(), CliError> {
     names.iter().try_for_each(|name| {
         set(&config_target(name), is_protected)?;
-        report(&format!("topic {name}"), is_protected)
+        let readers = if is_protected { Vec::new() } else { protected_readers(name)? };
+        if readers.is_empty() {
+            return report(&format!("topic {name}"), is_protected);
+        }
+        output::print_message(&output::sanitize(&format!(
+            "topic {name} is now protected only by {}; run `corelane queue unprotect` to lift that too",
+            readers.join(", ")
+        )))
     })
+}
+
+/// Names the protected groups and AMQP queues that protect a topic, as far as the user may see them.
+fn protected_readers(topic: &str) -> Result<Vec<String>, CliError> {
+    let cluster = &mut Cluster::connect_default()?;
+    let readers = topic_usage::fetch(cluster.bootstrap(), topic).unwrap_or_default().readers;
+    let describe = |Participant { kind, vhost, name, .. }: Participant| match (kind.as_str(), vhost) {
+        ("queue", Some(vhost)) => Api::new(cluster.bootstrap(), Some(&vhost))
+            .is_ok_and(|mut api| amqp::queues::is_protected(&mut api, &name))
+            .then(|| format!("queue {name} in vhost {vhost}")),
+        // A consumer group has queues only if it has POP consumers.
+        ("share-group" | "group", _) => (fetch(cluster, &queue_settings::target(&name)) == Some(true)
+            && ShareGroup::of_pop_consumers(cluster, &name).is_ok_and(|group| group.has_queue_on(topic)))
+        .then(|| format!("group {name}")),
+        _ => None,
+    };
+    Ok(readers.into_iter().filter_map(describe).collect())
 }
 
 /// Protects a group. The broker extends that to the topics in which the group has queues.

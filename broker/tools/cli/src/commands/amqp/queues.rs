@@ -74,14 +74,20 @@ pub(crate) fn purge(api: &mut Api<'_>, name: &str, consent: ConfirmArgs) -> Resu
 
 /// Fails if a queue is protected, so that no preview announces what the broker would reject.
 fn check_unprotected(api: &mut Api<'_>, action: &str, name: &str) -> Result {
-    let target = api.object(&QUEUE, name)?.with_flag("disable_stats", true);
-    if api.get(&target).unwrap_or_default()["protected"] == true {
+    if is_protected(api, name) {
+        let target = api.object(&QUEUE, name)?;
         let remedy = CommandLine::new("corelane queue unprotect").name(name).option("--vhost", api.vhost());
         return Err(CliError::Failed(format!(
             "cannot {action} {target}: it is protected; run `{remedy}` first"
         )));
     }
     Ok(())
+}
+
+/// Returns whether a queue is known to be protected.
+pub(crate) fn is_protected(api: &mut Api<'_>, name: &str) -> bool {
+    let found = api.object(&QUEUE, name).and_then(|target| api.get(&target.with_flag("disable_stats", true)));
+    found.is_ok_and(|queue| queue["protected"] == true)
 }
 
 /// Sets whether a queue is protected, and returns the words that name the queue.
