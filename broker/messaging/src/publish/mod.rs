@@ -149,6 +149,14 @@ impl Publisher {
         self
     }
 
+    /// Fails all unsent messages once one has failed, so that the caller can repeat them in order. A full queue does not
+    /// dead-letter them, and a deleted queue rejects them.
+    #[must_use]
+    pub fn ordered(self) -> Self {
+        self.sender.confirms.is_ordered.set(true);
+        self
+    }
+
     /// Creates a publisher [without MQTT](Self::without_mqtt) that also routes through paused forwards. The caller must pass
     /// all routes through [`copies::split`].
     pub fn for_copies(messaging: &Rc<Messaging>, client: &Rc<Client>) -> Self {

@@ -310,3 +310,30 @@ fn redrive_and_share_consumer_continue_after_a_node_is_killed() {
     printed.dedup();
     assert_eq!(printed, (0..300).collect::<Vec<_>>());
 }
+
+#[test]
+fn redrive_stops_at_the_first_rejected_message() {
+    let broker = Broker::spawn(&[]);
+    let cli = broker.cli();
+    cli.ok("queue create source");
+    cli.ok("queue create small --max-length-bytes 100 --overflow reject-publish");
+    // The large messages end their batches, and the small ones behind them would fit.
+    let large = "x".repeat(900_000);
+    cli.ok_with_input("produce source", &format!("a\n{large}\nb\n{large}\nc\n{large}\nd\n"));
+    assert!(cli.fails("redrive --queue source --to small").contains("rejected messages"));
+    assert_eq!(cli.ok("queue get small -n 9 --raw"), "a\n");
+    assert_eq!(cli.ok("queue get source -n 9 --raw").replace(&large, "x"), "x\nb\nx\nc\nx\nd\n");
+}
+
+#[test]
+fn get_and_peek_say_that_they_stopped_at_the_size_limit() {
+    let broker = Broker::spawn(&[]);
+    let cli = broker.cli();
+    cli.ok("queue create large");
+    cli.ok_with_input("produce large", &("x".repeat(900_000) + "\n").repeat(20));
+    let stops = |line: &str| {
+        let output = cli.run(&words(&format!("queue {line} large -n 30 --raw")), "");
+        String::from_utf8_lossy(&output.stderr).contains("stopped after 19 messages")
+    };
+    assert_eq!(["peek --truncate 1", "get", "get"].map(stops), [true, true, false]);
+}

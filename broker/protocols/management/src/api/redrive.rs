@@ -123,7 +123,7 @@ pub(super) async fn redrive(call: &Call<'_>, vhost: &str, queue: &str, record: O
         remaining: depth,
         search,
         batch: VecDeque::new(),
-        publisher: Publisher::new(messaging, &client, confirms.clone()),
+        publisher: Publisher::new(messaging, &client, confirms.clone()).ordered(),
         confirms,
         targets: BTreeMap::new(),
         unmatched: 0,

@@ -16,6 +16,8 @@ use crate::args::queues::ReadArgs;
 
 /// The size of the largest body whose Base64 form fits into a management request, which is limited to 16 MiB.
 const BODY_BYTES_MAX: usize = 11 << 20;
+/// The size of messages from which a response may have reached the broker's limit, which also counts their framing.
+const FULL_RESPONSE_BYTES: u64 = 15 << 20;
 const PERSISTENT: u8 = 2;
 
 pub(super) fn publish(api: &mut Api<'_>, args: &PublishArgs) -> Result {
@@ -94,6 +96,18 @@ pub(super) fn print(api: &mut Api<'_>, messages: Value, args: &ReadArgs) -> Resu
             )),
             _ => note("the queue has no ready messages"),
         }
+    }
+    let size =
+        |it: &Value| it["payload_bytes"].as_u64().unwrap_or(0) + it["properties"].to_string().len() as u64;
+    // A peek does not report how many messages are left.
+    if messages.len() < args.count.into()
+        && messages.last().is_some_and(|last| last["message_count"] != 0)
+        && messages.iter().map(size).sum::<u64>() >= FULL_RESPONSE_BYTES
+    {
+        let count = pluralize(messages.len(), "message");
+        note(&format!(
+            "stopped after {count}, because a response holds about 16 MiB; the queue may have more"
+        ));
     }
     let mut out = Vec::new();
     for (index, message) in messages.into_iter().enumerate() {
