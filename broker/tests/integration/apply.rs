@@ -153,8 +153,10 @@ fn invalid_file_changes_nothing_and_names_the_line() {
         ("user: {name: a, password: with,hunter2}", "cannot have the field '...'"),
         ("user: {name: a, password:hunter2, password:hunter2}", "given twice"),
         ("grant: {user: a pasword:hunter2, kind: topic, name: a}", "run into the next field"),
-        ("user: {name: a, password: {env: NOT_SET}}", "NOT_SET"),
-        ("user: {name: a, password: {file: missing}}", "missing"),
+        ("user: {name: a, password: {env: hunter2}}", "not set"),
+        ("user: {name: a, password: {file: hunter2}}", "password file"),
+        ("user: {name: a, password: with,hunter2: b}", "cannot have the field '...'"),
+        ("broker_config: {name: ssl.key.password=hunter2, value: x}", "the name of a setting"),
         ("user: {name: a}", "needs a password"),
         (
             "topic: {name: n.a, partitions: 2}\n  - namespace: {name: n, quotas: {max_partitions: 1}}",

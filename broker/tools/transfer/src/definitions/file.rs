@@ -180,14 +180,15 @@ fn read_password(user: &mut Definition, directory: &Path) -> Result<(), String> 
     if HASHES.iter().any(|name| user.field(name).get(0).is_some()) {
         return Err("a user has either a password or hashes; remove scram and password_hash".to_owned());
     }
+    // The errors omit the variable and the path, in whose place the password itself may have been written.
     let password = if let Some(name) = source["env"].as_str() {
         let value = std::env::var(name).unwrap_or_default();
         Some(value.trim_end_matches(['\r', '\n']).to_owned())
             .filter(|password| !password.is_empty())
-            .ok_or_else(|| format!("the variable {name} is empty or not set"))?
+            .ok_or("the variable with the password is empty or not set")?
     } else {
         let path = directory.join(source["file"].as_str().unwrap_or_default());
-        wire_text::read_password(&path).map_err(|error| format!("cannot use {}: {error}", path.display()))?
+        wire_text::read_password(&path).map_err(|error| format!("cannot use the password file: {error}"))?
     };
     user.fields.insert("password".to_owned(), password.into());
     Ok(())

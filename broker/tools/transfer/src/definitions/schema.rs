@@ -85,8 +85,8 @@ fn convert_object(node: &Node, name: &str, schema: &Value) -> Result<Value, Prob
         let shown = if name == "password" { "" } else { yaml::field_name(key) };
         let Some(field) = schema["properties"].get(key).or(others.is_object().then_some(others)) else {
             let nearest = broker_config::nearest(shown, known().map(|(key, _)| key.as_str()));
-            // A word without a value may be a password, or the part of one that follows a comma.
-            let is_word = matches!(member.content, Content::Null)
+            // A word without a value, or beside a password, may be a password or the part of one that follows a comma.
+            let is_word = (matches!(member.content, Content::Null) || members.contains_key("password"))
                 && nearest.is_none()
                 && schema["properties"].get(shown).is_none();
             let shown = if is_word { "" } else { shown };
@@ -104,6 +104,12 @@ fn convert_object(node: &Node, name: &str, schema: &Value) -> Result<Value, Prob
         };
         if key == "user" && matches!(member.content, Content::Map(_)) {
             check_user(member)?;
+        }
+        if (name, key.as_str()) == ("broker_config", "name")
+            && let Content::Plain(text) | Content::Quoted(text) = &member.content
+            && !text.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it))
+        {
+            return Err(member.problem("the name of a setting has only letters, digits and . _ -"));
         }
         object
             .insert(key.clone(), convert(member, if shown.is_empty() { "the value" } else { shown }, field)?);
