@@ -193,6 +193,16 @@ impl<'a> Search<'a> {
     fn visit_messaging(&mut self, record: &MessagingRecord) -> Option<()> {
         let definitions = self.before.messaging();
         match record {
+            MessagingRecord::Queue(new) if definitions.owner_of_topic(&Uuid(new.topic)).is_none() => {
+                let topic = self.before.topic_by_id(&Uuid(new.topic))?;
+                let is_new = definitions.queue_by_id(&Uuid(new.id)).is_none();
+                if is_new && topic.config.retention_consumed && (self.selects)(Holder::Topic(topic)) {
+                    let queue = self.after()?.messaging().queue_by_id(&Uuid(new.id))?;
+                    if queue.kind != QueueType::Stream && dropping_limits(&queue.settings) != [u64::MAX; 3] {
+                        self.add(Holder::Topic(topic), "what a new queue drops would count as consumed");
+                    }
+                }
+            }
             MessagingRecord::RemoveQueue { vhost, name } => {
                 self.add(Holder::Queue(definitions.vhost(vhost)?.queues.get(name.as_str())?), DELETED);
             }
@@ -303,16 +313,11 @@ impl fmt::Display for Holder<'_> {
 
 /// Returns why an AMQP queue can lose messages if its settings change. A stream has its limits on its topic.
 pub fn of_queue(before: &QueueSettings, after: &QueueSettings) -> Option<&'static str> {
-    let limits = |it: &QueueSettings| {
-        let dropping = |limit: Option<u64>| limit.filter(|_| it.overflow == Overflow::DropHead);
-        [it.message_ttl_ms.map(i64::unsigned_abs), dropping(it.length_max), dropping(it.bytes_max)]
-            .map(|limit| limit.unwrap_or(u64::MAX))
-    };
     let had_route = before.dead_letter_exchange.is_some();
     // A first dead-letter exchange comes with a delivery limit.
     let implied = (!had_route && after.dead_letter_exchange.is_some()).then_some(DELIVERY_LIMIT_DEFAULT);
     let delivery_limit = before.delivery_limit.or(implied);
-    if limits(after).into_iter().zip(limits(before)).any(|(new, old)| new < old)
+    if dropping_limits(after).into_iter().zip(dropping_limits(before)).any(|(new, old)| new < old)
         || after.delivery_limit.is_some_and(|new| delivery_limit.is_none_or(|old| new < old))
         || (after.uses_dead_letter_queue && after.expired_ttl_ms < before.expired_ttl_ms)
     {
@@ -325,6 +330,13 @@ pub fn of_queue(before: &QueueSettings, after: &QueueSettings) -> Option<&'stati
         return Some(LOSES_DEAD_LETTERS);
     }
     (after.expires_ms.unwrap_or(i64::MAX) < before.expires_ms.unwrap_or(i64::MAX)).then_some(EXPIRES)
+}
+
+/// Returns the TTL, length and size beyond which a queue drops messages.
+fn dropping_limits(settings: &QueueSettings) -> [u64; 3] {
+    let dropping = |limit: Option<u64>| limit.filter(|_| settings.overflow == Overflow::DropHead);
+    let ttl_ms = settings.message_ttl_ms.map(i64::unsigned_abs);
+    [ttl_ms, dropping(settings.length_max), dropping(settings.bytes_max)].map(|it| it.unwrap_or(u64::MAX))
 }
 
 /// Returns why a share group can lose records, on a topic with or without `retention.consumed`.

@@ -201,6 +201,8 @@ fn protected_topic_keeps_what_its_readers_have_not_finished() {
         &[
             "group reset billing --to end -y",
             "group reset billing --shift-by 1 -y",
+            "queue create recent --source jobs --arg x-message-ttl=1000",
+            "queue create last --source jobs --max-length 1",
             "topic alter waiting -c retention.ms=14d -y",
             "config set log.retention.ms=14d -y",
             "topic alter table -c min.compaction.lag.ms=0 -y",
