@@ -640,11 +640,10 @@ impl Copier {
     /// Syncs every written path. For many files, one sync of the file system replaces a device flush for each.
     fn make_durable(&self) -> Result<(), CliError> {
         progress::set_status("syncing to disk".to_owned());
-        // A failure may concern another program's file. The individual syncs then tell.
         if let (Some(file_system), Some(destination)) = (&self.file_system, &self.destination)
             && self.entries.len() >= SHARED_SYNC_FILES_MIN
-            && sync_file_system_blocking(file_system).is_ok()
         {
+            sync_file_system_blocking(file_system).map_err(CliError::for_file(destination))?;
             // XFS may not have flushed the device's cache, which the sync of any file does.
             return sync(&destination.join(&self.entries[0].name));
         }
