@@ -11,6 +11,7 @@ use crate::args::ConfigTarget;
 use crate::cluster::Cluster;
 use crate::configs;
 use crate::error::CliError;
+use crate::output::note;
 
 /// The group setting that names the dead-letter topic.
 pub const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
@@ -38,7 +39,8 @@ pub fn dead_letter_topics(cluster: &mut Cluster, groups: &[Str]) -> BTreeMap<Str
     };
     let responses = groups.chunks(GROUPS_PER_REQUEST).filter_map(|groups| {
         let resources = groups.iter().map(resource).collect();
-        cluster.bootstrap().call(&DescribeConfigsRequest { resources, ..Default::default() }).ok()
+        let response = cluster.bootstrap().call(&DescribeConfigsRequest { resources, ..Default::default() });
+        response.inspect_err(|error| note(&format!("some dead-letter topics are unknown: {error}"))).ok()
     });
     let results = responses.flat_map(|response| response.results);
     results.filter_map(|it| Some((it.resource_name, dead_letter_topic(&it.configs)?.to_owned()))).collect()
