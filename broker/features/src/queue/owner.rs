@@ -406,7 +406,7 @@ pub(super) async fn follow_settings(features: Rc<Features>) {
     loop {
         let version = shard.image_version();
         yielding::for_each(features.queues.group_owners(), |owner| {
-            owner.journal.schedule_maintenance(now_ms())
+            owner.journal.schedule_maintenance(now_ms());
         })
         .await;
         shard.wait_for_image(version + 1).await;

@@ -170,7 +170,7 @@ async fn cover(
     .await;
     let is_covered = |class: (&str, bool)| differences.get(&class) == Some(&0);
     yielding::for_each(queues, |queue| {
-        rest.extend((!class_of(queue).is_some_and(is_covered)).then(|| Arc::clone(queue)))
+        rest.extend((!class_of(queue).is_some_and(is_covered)).then(|| Arc::clone(queue)));
     })
     .await;
     let kept: Vec<_> = sums.iter().map(|sum| is_covered((sum.vhost.as_str(), sum.is_temporary))).collect();

@@ -192,7 +192,12 @@ impl Client {
         let mut address =
             |id| shared.entry(id).or_insert_with(|| advertised.address(id).map(Rc::from)).clone();
         let leaders = topic.partitions.iter().map(|each| (each.partition_index, address(each.leader_id)));
-        Ok(Topic { name: name.into(), id: topic.topic_id, is_view: topic.is_view, leaders: leaders.collect() })
+        Ok(Topic {
+            name: name.into(),
+            id: topic.topic_id,
+            is_view: topic.is_view,
+            leaders: leaders.collect(),
+        })
     }
 
     /// Updates the leaders of a topic. After a transient failure, it keeps the old ones.

@@ -200,7 +200,8 @@ impl Poll<'_> {
             let Ok(Ok(response)) = fetch.await else { return };
             for data in response.responses.iter().flat_map(|topic| &topic.partitions) {
                 let position = self.cursor.get(&data.partition_index);
-                if data.error_code == 0 && position.is_some_and(|position| *position >= data.log_start_offset) {
+                if data.error_code == 0 && position.is_some_and(|position| *position >= data.log_start_offset)
+                {
                     confirmed.insert(data.partition_index, end_offset(data, self.read_committed));
                 }
             }
@@ -219,7 +220,8 @@ impl Poll<'_> {
         loop {
             let before = self.cursor.clone();
             let outcome = self.fetch_round(wait, bytes).await;
-            let may_be_cut = bytes < PAGE_BYTES && self.cursor != before && self.lag().is_some_and(|lag| lag > 0);
+            let may_be_cut =
+                bytes < PAGE_BYTES && self.cursor != before && self.lag().is_some_and(|lag| lag > 0);
             bytes = PAGE_BYTES.min(bytes * FETCH_GROWTH);
             if may_be_cut && outcome.is_ok() && !self.page.is_full() {
                 wait = Duration::ZERO;
@@ -265,7 +267,12 @@ impl Poll<'_> {
         outcome
     }
 
-    fn start_fetches(&self, offsets: &Cursor, wait: Duration, bytes: usize) -> Vec<JoinHandle<Result<FetchResponse, HttpError>>> {
+    fn start_fetches(
+        &self,
+        offsets: &Cursor,
+        wait: Duration,
+        bytes: usize,
+    ) -> Vec<JoinHandle<Result<FetchResponse, HttpError>>> {
         let by_leader = self.topic.by_leader(rotated(offsets.keys().copied()).into_iter());
         let max_bytes = bytes.div_ceil(by_leader.len()) as i32;
         let fetches = by_leader.into_iter().map(|(leader, led)| {
