@@ -107,7 +107,7 @@ pub(super) const FAMILIES: &[Family] = &[
         metric: Metric {
             section: Section::Node,
             name: "corelane_protection_refusals_total",
-            help: "deletions and changes that [deletion protection](../operate/deletions.md) has rejected",
+            help: "deletions and changes that deletion protection has rejected",
             alert_hint: "grows: the [audit log](../operate/logs.md) names the user",
         },
         read: Reader::Integer(|_| unlabeled(broker_metadata::access::audit::protection_refusals())),
