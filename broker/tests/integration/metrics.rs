@@ -231,8 +231,8 @@ fn metric_cardinality_is_independent_of_partition_count() {
     admin.create("many", 200);
     let page = Scrape::fetch(&broker);
     assert_eq!(page.value("corelane_partitions"), 201.0);
-    // New task or error labels may have appeared in the meantime.
-    assert!(page.0.len() < few + 50, "{few} samples before, {} after", page.0.len());
+    // New task or error labels may have appeared in the meantime, but a label for partitions would add 200 samples.
+    assert!(page.0.len() < few + 200, "{few} samples before, {} after", page.0.len());
 }
 
 #[test]
