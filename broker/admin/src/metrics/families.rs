@@ -106,7 +106,7 @@ pub(super) const FAMILIES: &[Family] = &[
     Family {
         metric: Metric {
             section: Section::Node,
-            name: "corelane_protection_refusals_total",
+            name: "corelane_protection_rejections_total",
             help: "deletions and changes that deletion protection has rejected",
             alert_hint: "grows: the [audit log](../operate/logs.md) names the user",
         },

@@ -9,7 +9,7 @@ from testkit.cases import BrokerTest
 
 OFFSET_DELETE, POLICY_VIOLATION = 47, 44
 DELETE_GROUP, RESET_OFFSET = 207, 222
-REFUSALS = "corelane_protection_refusals_total"
+REFUSALS = "corelane_protection_rejections_total"
 
 
 class ProtectedBacklogs(BrokerTest):
