@@ -1,4 +1,4 @@
-# For a tag such as v0.1.0, builds the static binary, the packages and the image for each architecture, and attaches
+# For a tag such as v0.2.0, builds the static binary, the packages and the image for each architecture, and attaches
 # them to a draft release. See "Make a release" in deploy/README.md.
 name: Release
 
