@@ -134,7 +134,7 @@ fn bad_input_prints_one_line_and_exits_with_two() {
 /// Returns the profile of a broker that uses 0.5 CPU seconds per GB and 10 µs per request, and gets half of
 /// two cores.
 fn profile() -> Value {
-    serde_json::from_str(include_str!("../reports/profile/profile.json")).unwrap()
+    serde_json::from_str(include_str!("profile.json")).unwrap()
 }
 
 const REPORTS_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/reports");

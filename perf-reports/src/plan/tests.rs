@@ -15,7 +15,8 @@ use super::workload::{Client, Load, Workload};
 use super::{Calibration, PlanError, Profile, Requirements, compute_plan};
 use crate::args::{Arguments, Command};
 
-const PROFILE_TEXT: &str = include_str!("../../reports/profile/profile.json");
+/// A recording that also has Kafka workloads, which `compare/profile` no longer runs.
+const PROFILE_TEXT: &str = include_str!("../../tests/profile.json");
 static PROFILE: LazyLock<Calibration> = LazyLock::new(|| Calibration::new(read(PROFILE_TEXT).unwrap()));
 
 const NODE: Cluster = Cluster { disk_bytes_per_s: Some(1e10), ..Cluster::new(1.0, 16.0) };
@@ -74,10 +75,17 @@ fn assert_near(found: f64, expected: f64) {
 }
 
 #[test]
-fn median_errors_are_at_most_15_percent_on_ten_workloads() {
+fn median_errors_are_at_most_15_percent_on_held_out_workloads() {
+    let published = Calibration::new(read(include_str!("../../reports/profile/profile.json")).unwrap());
     for metric in Metric::ALL {
-        let errors = PROFILE.validation.errors(metric, None);
-        assert!(errors.count >= 10 && errors.median.unwrap() <= 0.15, "{metric:?}: {:?}", errors.median);
+        for (profile, count_min) in [(&*PROFILE, 10), (&published, 8)] {
+            let errors = profile.validation.errors(metric, None);
+            assert!(
+                errors.count >= count_min && errors.median.unwrap() <= 0.15,
+                "{metric:?}: {:?}",
+                errors.median
+            );
+        }
     }
 }
 
