@@ -3,13 +3,15 @@
 //
 // With `parallel`, it resembles cloud block storage instead: each write takes SYNC_US, however many are in flight, and
 // an fsync has nothing left to do. The loop device must then use direct I/O, or it submits one write at a time.
+// Each line of standard input then limits the bandwidth of its writes to that many bytes per second.
 //
-//   cc -O2 -o slow_file slow_file.c && ./slow_file PATH BYTES SYNC_US serial|parallel
+//   cc -O2 -pthread -o slow_file slow_file.c && ./slow_file PATH BYTES SYNC_US serial|parallel
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
 #include <linux/fuse.h>
 #include <poll.h>
+#include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -27,8 +29,10 @@ enum { WRITE_BYTES_MAX = 1 << 20, REQUEST_BYTES_MAX = WRITE_BYTES_MAX + 4096, DE
 static int channel, sync_us, is_parallel;
 static char *contents;
 static size_t file_bytes;
+// Zero means that the bandwidth is not limited.
+static _Atomic long long bytes_per_s;
 
-// The writes whose responses are not due yet, in a ring. All have the same delay, so the oldest is due first.
+// The writes whose responses are not due yet, in a ring. The oldest is due first.
 static struct delayed_write {
   struct fuse_in_header request;
   struct fuse_write_out out;
@@ -40,6 +44,20 @@ static long long now_ns(void) {
   struct timespec now;
   clock_gettime(CLOCK_MONOTONIC, &now);
   return now.tv_sec * 1000000000LL + now.tv_nsec;
+}
+
+static void *read_limits(void *unused) {
+  for (long long limit; scanf("%lld", &limit) == 1;) bytes_per_s = limit;
+  return unused;
+}
+
+// Returns when a write that arrives now is complete. Writes take turns for the bandwidth, and cannot save it up.
+static long long completion_ns(size_t length) {
+  static long long busy_until_ns;
+  long long now = now_ns(), limit = bytes_per_s;
+  if (busy_until_ns < now) busy_until_ns = now;
+  if (limit) busy_until_ns += length * 1000000000LL / limit;
+  return busy_until_ns + sync_us * 1000LL;
 }
 
 static void respond(const struct fuse_in_header *request, int error, void *body, size_t length) {
@@ -90,7 +108,7 @@ static void handle(const struct fuse_in_header *request) {
     struct fuse_write_out out = {.size = within_file(in->offset, in->size)};
     memcpy(contents + in->offset, in + 1, out.size);
     if (is_parallel) {
-      delayed[delayed_tail++ % DELAYED_MAX] = (struct delayed_write){*request, out, now_ns() + sync_us * 1000LL};
+      delayed[delayed_tail++ % DELAYED_MAX] = (struct delayed_write){*request, out, completion_ns(out.size)};
     } else {
       respond(request, 0, &out, sizeof out);
     }
@@ -122,6 +140,7 @@ int main(int argc, char **argv) {
   // A real device neither oversleeps nor waits for a core.
   prctl(PR_SET_TIMERSLACK, 1);
   setpriority(PRIO_PROCESS, 0, -20);
+  pthread_create(&(pthread_t){0}, NULL, read_limits, NULL);
   puts("mounted");
   fflush(stdout);
   // Requests are served one at a time, so a serial flush also delays writes, as it does on a SATA disk.

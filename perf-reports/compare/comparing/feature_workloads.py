@@ -58,7 +58,9 @@ def fill_topics(testbed: Testbed, count: int) -> None:
     client = testbed.enter_context(testbed.broker.client())
     batch = protocol.record_batch(b"x", timestamp_ms=int(time.time() * 1000))
     for names in chunks([f"t{number}" for number in range(count)], 1000):
-        testbed.cli("topic", "create", *names)
+        # `topic create` would wait for one commit per topic.
+        new = b"".join(protocol.string(name) + struct.pack(">ihii", 1, 1, 0, 0) for name in names)
+        client.call(protocol.CREATE_TOPICS, 2, struct.pack(">i", len(names)) + new + struct.pack(">ib", 60_000, 0))
         topics = (protocol.string(name) + struct.pack(">iii", 1, 0, len(batch)) + batch for name in names)
         response = client.call(protocol.PRODUCE, 3, struct.pack(">hhii", -1, -1, 60_000, len(names)) + b"".join(topics))
         for _ in range(response.take("i")):
@@ -104,10 +106,12 @@ def retained(testbed: Testbed, size: int) -> None:
             writer.receive(PUBACK)
     for operation, has_wildcard in ("subscription with +", True), ("subscription without wildcard", False):
         devices = [Mqtt(testbed, b"reader-%d-%d" % (has_wildcard, number)) for number in range(readers)]
-        with testbed.timed(operation, readers):
-            for number, device in enumerate(devices):
-                device.subscribe(b"site/%b/device/%d/state" % (b"+" if has_wildcard else b"%d" % number, number))
-                device.receive(PUBLISH_QOS_0 | RETAIN)
+        # Only a new filter needs a commit of the metadata.
+        for name in operation, f"{operation}, repeated":
+            with testbed.timed(name, readers):
+                for number, device in enumerate(devices):
+                    device.subscribe(b"site/%b/device/%d/state" % (b"+" if has_wildcard else b"%d" % number, number))
+                    device.receive(PUBLISH_QOS_0 | RETAIN)
 
 
 @workload(50_000, "records")

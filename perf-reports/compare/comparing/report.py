@@ -51,8 +51,8 @@ def add_report_options(parser, default_out="a new directory under --work"):
     parser.add_argument(
         "--perf-reports",
         type=script.binary,
-        default=str(script.DIST_DIR / "perf-reports"),
-        help="perf-reports binary, which generates the pages (target/dist/perf-reports)",
+        default=str(script.RELEASE_DIR / "perf-reports"),
+        help="perf-reports binary, which generates the pages (target/release/perf-reports)",
     )
 
 

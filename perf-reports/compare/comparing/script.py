@@ -13,9 +13,9 @@ from testkit.protocol import ProtocolError
 from . import host
 
 COMPARE_DIR = ROOT / "perf-reports/compare"
-# Published benchmarks use the `dist` profile, which enables link-time optimization.
-DIST_DIR = ROOT / "target/dist"
-BUILD_COMMAND = "cargo build --profile dist -p broker -p loadgen -p perf-reports"
+# Published benchmarks use the build that users get from `cargo run --release`.
+RELEASE_DIR = ROOT / "target/release"
+BUILD_COMMAND = "cargo build --release --workspace"
 
 
 def argument_parser(description):
@@ -30,8 +30,8 @@ def binary(path):
 
 
 def add_corelane_option(parser):
-    default = str(DIST_DIR / "corelane")
-    parser.add_argument("--corelane", type=binary, default=default, help="broker binary (target/dist/corelane)")
+    default = str(RELEASE_DIR / "corelane")
+    parser.add_argument("--corelane", type=binary, default=default, help="broker binary (target/release/corelane)")
 
 
 def add_loadgen_option(parser):

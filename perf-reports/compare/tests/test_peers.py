@@ -273,6 +273,14 @@ class PeerRuns(unittest.TestCase):
         self.peer.start()
         self.assertAlmostEqual(measurement.measure(self.peer, self.peer.produce("", 1))["broker_cpu_s"], 3, 1)
 
+    def test_use_of_a_limited_disk_excludes_the_writes_after_the_load(self):
+        totals = ({"flushes": 0, "written_bytes": mb * 1e6} for mb in (10, 60, 1000))
+        self.patch(host, "Device").return_value.counters.side_effect = totals
+        self.peer.disk_limit_mb_s = 200
+        self.peer.start()
+        metrics = measurement.measure(self.peer, self.peer.produce("", 1))
+        self.assertAlmostEqual(metrics["device_used_percent"] * metrics["wall_s"], 25)
+
     def test_probed_load_waits_for_page_reporting_and_keeps_the_probe_figures(self):
         host.page_reports.side_effect = itertools.chain([1, 2, 3, 4], itertools.repeat(5))
         self.probe.stop.return_value = {"syncs": 3, "sync_max_ms": 250.0}
@@ -343,8 +351,9 @@ class Report(unittest.TestCase):
         self.addCleanup(directory.cleanup)
         self.directory = pathlib.Path(directory.name)
 
-    def open_report(self, scale=1.0):
-        return layout.open_report(self.directory, "2026-11-21", {"scale": scale, "host": HOST}, "go 1")
+    def open_report(self, scale=1.0, profile="release"):
+        setup = {"scale": scale, "host": HOST, "profile": profile}
+        return layout.open_report(self.directory, "2026-11-21", setup, "go 1")
 
     def read(self, name):
         return json.loads((self.directory / name).read_text(encoding="utf-8"))
@@ -368,6 +377,8 @@ class Report(unittest.TestCase):
         self.assertEqual([side["name"] for side in reopened.manifest["sides"]], ["corelane", "nats"])
         with self.assertRaisesRegex(SetupMismatch, "different scale"):
             self.open_report(0.1)
+        with self.assertRaisesRegex(SetupMismatch, "different profile"):
+            self.open_report(profile="dist")
 
     def test_rounds_alternate_and_resume_with_the_missing_samples(self):
         peers = [StubPeer(PeerConfig(self.directory, 26390), durable) for durable in (False, True)]
@@ -392,12 +403,18 @@ class Report(unittest.TestCase):
         self.assertEqual(run(None), (0, []))
 
     def test_headline_has_at_most_a_dozen_rows_whose_variants_all_run(self):
-        entries, workloads = headline.manifest_entries(), {each.name: each for each in rounds.WORKLOADS}
+        entries = headline.manifest_entries()
+        workloads = {each.name: headline.shortened(each) for each in rounds.WORKLOADS}
         self.assertLessEqual(len(entries), 12)
+        self.assertLessEqual(headline.WORKLOAD_NAMES, workloads.keys())
         for entry in entries:
-            sides = {entry["ours"], entry["default"], entry["durable"]}
-            self.assertLessEqual(sides, set(workloads[entry["row"]].variants or sides - {"pulsar"}), entry["label"])
-        self.assertEqual(self.read(HERE.parents[1] / "reports/current/report.json")["headline"], entries)
+            workload, sides = workloads[entry["row"]], {entry["ours"], entry["default"], entry["durable"]}
+            sides -= {entry["durable"]} & set(workload.skipped)
+            self.assertLessEqual(sides, set(workload.variants or sides) - set(workload.skipped), entry["label"])
+
+    def test_published_report_has_the_current_headline(self):
+        published = self.read(HERE.parents[1] / "reports/current/report.json")
+        self.assertEqual(published["headline"], headline.manifest_entries())
 
     def test_targets_name_existing_rows_and_columns(self):
         self.assertLessEqual(set(layout.TARGETS), {workload.name for workload in rounds.WORKLOADS})

@@ -1,5 +1,6 @@
-//! The report's first screen, which is also the table in the project's README: a few fixed rows, each of which
-//! compares Corelane with the default mode and the durable mode of one other broker.
+//! The report's first screen, which is also in the project's README: a few fixed rows in two tables. The first
+//! compares Corelane with the default mode and the durable mode of other brokers, and the second its rate and CPU
+//! time with those of Kafka's default mode.
 
 use serde_derive::Deserialize;
 
@@ -33,9 +34,11 @@ pub(super) struct Headline {
     ours: String,
     default: String,
     durable: String,
+    /// The metric for CPU time. A row that has one is in the second table, and its `figure` is in MB/s.
+    cpu: Option<String>,
 }
 
-/// The paragraphs around the table.
+/// The paragraphs around the tables.
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct HeadlineText {
     /// Describes the deployments and each durable mode.
@@ -50,8 +53,10 @@ impl Report {
         if self.rounds_min().is_none() {
             return Vec::new();
         }
-        let modes = self.headline_text.modes.clone();
-        vec![Block::Text(modes), Block::Table(self.headline_table()), Block::Text(self.legend())]
+        let mut blocks = vec![Block::Text(self.headline_text.modes.clone())];
+        blocks.extend(self.headline_tables().map(Block::Table));
+        blocks.push(Block::Text(self.legend()));
+        blocks
     }
 
     /// Returns `readme` with its generated part replaced. `link` is the path from it to the report's directory.
@@ -67,21 +72,21 @@ impl Report {
         if rounds < ROUNDS_MIN {
             return Err(format!("every comparison needs {ROUNDS_MIN} rounds, but one has {rounds}"));
         }
+        let tables: Vec<String> = self.headline_tables().map(|table| table.markdown()).collect();
         Ok(format!(
             "{before}{BEGIN}\n\n{}\n\n{}\n{} The [full report]({link}/README.md) has \
              [more losses]({link}/README.md#where-corelane-loses).\n\n{END}{after}",
             self.headline_text.modes,
-            self.headline_table().markdown(),
+            tables.join("\n"),
             self.legend()
         ))
     }
 
     /// Returns the fewest paired rounds of any comparison that was measured.
     fn rounds_min(&self) -> Option<usize> {
-        let spreads = self
-            .headline
-            .iter()
-            .flat_map(|line| [&line.default, &line.durable].map(|peer| self.spread(line, peer)));
+        let spreads = self.headline.iter().flat_map(|line| {
+            [&line.default, &line.durable].map(|peer| self.spread(line, peer, &line.figure))
+        });
         spreads.flatten().map(|spread| spread.pairs).min()
     }
 
@@ -94,24 +99,40 @@ impl Report {
         )
     }
 
-    /// Returns a table with every row, so that a row cannot disappear by not being measured.
-    fn headline_table(&self) -> Table {
-        let mut table = Table::new(["Compared with", "Corelane", "Its default mode", "Its durable mode"]);
+    /// Returns tables with every row, so that a row cannot disappear by not being measured.
+    fn headline_tables(&self) -> impl Iterator<Item = Table> {
+        let mut modes = Table::new(["Compared with", "Corelane", "Its default mode", "Its durable mode"]);
+        let mut costs = Table::new([
+            "Against default Kafka",
+            "Corelane MB/s",
+            "Kafka MB/s",
+            "Corelane CPU s/GB",
+            "Kafka CPU s/GB",
+        ]);
         for line in &self.headline {
-            let [default, durable] = [&line.default, &line.durable].map(|peer| self.peer_cell(line, peer));
-            // A single configuration gets a single verdict.
-            let durable = if line.durable == line.default { Some("same".to_owned()) } else { durable };
-            let cells = [self.median_and_range(line, &line.ours), default, durable];
+            let pair = |figure: &str| {
+                vec![
+                    self.median_and_range(line, &line.ours, figure),
+                    self.peer_cell(line, &line.default, figure),
+                ]
+            };
+            let (table, rest) = match &line.cpu {
+                Some(cpu) => (&mut costs, pair(cpu)),
+                // A single configuration gets a single verdict.
+                None if line.durable == line.default => (&mut modes, vec![Some("same".to_owned())]),
+                None => (&mut modes, vec![self.peer_cell(line, &line.durable, &line.figure)]),
+            };
+            let cells = pair(&line.figure).into_iter().chain(rest);
             let cells = cells.map(|cell| cell.unwrap_or_else(|| "not measured".to_owned()));
             table.row([line.label.clone()].into_iter().chain(cells));
         }
-        table
+        [modes, costs].into_iter().filter(|table| !table.rows.is_empty())
     }
 
-    fn peer_cell(&self, line: &Headline, peer: &str) -> Option<String> {
-        let spread = self.spread(line, peer)?;
-        let better = if is_higher_better(&line.figure) { Better::Higher } else { Better::Lower };
-        let worse_by = if is_higher_better(&line.figure) { spread.median.recip() } else { spread.median };
+    fn peer_cell(&self, line: &Headline, peer: &str, figure: &str) -> Option<String> {
+        let spread = self.spread(line, peer, figure)?;
+        let better = if is_higher_better(figure) { Better::Higher } else { Better::Lower };
+        let worse_by = if is_higher_better(figure) { spread.median.recip() } else { spread.median };
         let outcome = match (spread.verdict(better, WIN_RATIO_MIN), spread.verdict(better, NOISE)) {
             (Verdict::TooFewPairs, _) => "too few rounds",
             (Verdict::Better, _) => "Corelane wins",
@@ -119,16 +140,16 @@ impl Report {
             _ if worse_by >= LOSS_RATIO_MIN => "Corelane loses",
             _ => "no winner",
         };
-        Some(format!("{} ({outcome})", self.median_and_range(line, peer)?))
+        Some(format!("{} ({outcome})", self.median_and_range(line, peer, figure)?))
     }
 
-    fn spread(&self, line: &Headline, peer: &str) -> Option<Spread> {
-        Spread::from_ratios(&self.ratios(&line.row, &line.ours, peer, &line.figure))
+    fn spread(&self, line: &Headline, peer: &str, figure: &str) -> Option<Spread> {
+        Spread::from_ratios(&self.ratios(&line.row, &line.ours, peer, figure))
     }
 
     /// Returns the median, followed by the range if the median alone would hide a factor of two.
-    fn median_and_range(&self, line: &Headline, side: &str) -> Option<String> {
-        let values = self.values(&line.row, side, &line.figure);
+    fn median_and_range(&self, line: &Headline, side: &str, figure: &str) -> Option<String> {
+        let values = self.values(&line.row, side, figure);
         let min = values.iter().copied().reduce(f64::min)?;
         let max = values.iter().copied().reduce(f64::max)?;
         let median = significant(arithmetic_median(values)?);
@@ -156,11 +177,15 @@ mod tests {
             for (side, value) in [("ours", 100), ("peer", *theirs)] {
                 let mut run = run_json(RunParams::default());
                 run["notes"] = json!({"row": "r", "broker": side, "round": round.to_string()});
-                run["parts"][0]["results"] = json!({figure: value});
+                run["parts"][0]["results"] = json!({figure: value, "cpu": value + 1});
                 report.runs.push(run_from_json(side, &run));
             }
         }
         report
+    }
+
+    fn rows(report: &Report, table: usize) -> Vec<Vec<String>> {
+        report.headline_tables().nth(table).unwrap().rows
     }
 
     #[test]
@@ -175,7 +200,7 @@ mod tests {
             ("ms", &[10, 20, 101], "20.0 [10.0–101] (Corelane loses)"),
             ("mb_per_s", &[50, 50], "50.0 (too few rounds)"),
         ] {
-            assert_eq!(report(figure, theirs).headline_table().rows[0], ["r", "100", cell, "not measured"]);
+            assert_eq!(rows(&report(figure, theirs), 0)[0], ["r", "100", cell, "not measured"]);
         }
     }
 
@@ -185,9 +210,17 @@ mod tests {
         report.headline[0].durable = "peer".to_owned();
         let missing = "not measured";
         assert_eq!(
-            report.headline_table().rows,
+            rows(&report, 0),
             [["r", "100", "50.0 (Corelane loses)", "same"], ["unrun", missing, missing, missing]]
         );
+    }
+
+    #[test]
+    fn rate_and_cpu_time_get_separate_verdicts_in_the_second_table() {
+        let mut report = report("mb_per_s", &[50; 5]);
+        report.headline[0].cpu = Some("cpu".to_owned());
+        assert_eq!(rows(&report, 0).len(), 1);
+        assert_eq!(rows(&report, 1), [["r", "100", "50.0 (Corelane wins)", "101", "51.0 (Corelane loses)"]]);
     }
 
     #[test]

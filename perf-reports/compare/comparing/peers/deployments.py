@@ -1,5 +1,6 @@
-"""Corelane and Kafka on a device with slow syncs, with TLS, and as three-node clusters."""
+"""Corelane and Kafka on a device with slow syncs or little bandwidth, with TLS, and as three-node clusters."""
 
+import os
 import secrets
 import shutil
 import time
@@ -8,7 +9,7 @@ from testkit import certificates
 
 from . import slow_disk
 from .kafka import Corelane, Kafka
-from .peer import CLUSTER, PARALLEL_DISK, SLOW_DISK, TLS, TLS_CLUSTER
+from .peer import CLUSTER, PARALLEL_DISK, SATURATED_DISK, SLOW_DISK, TLS, TLS_CLUSTER
 
 TLS_PORT_OFFSET = 2
 
@@ -18,10 +19,12 @@ class OnSlowDisk:
 
     deployment = SLOW_DISK
     disk = None
+    delay_us = slow_disk.FLUSH_US
 
     def prepare(self):
         self.disk = slow_disk.SlowDisk()
-        self.disk.mount(self.config.work, self.data, self.directory / "image", self.deployment == PARALLEL_DISK)
+        is_parallel = self.deployment != SLOW_DISK
+        self.disk.mount(self.config.work, self.data, self.directory / "image", is_parallel, self.delay_us)
         self.conditions = slow_disk.calibrate(self.config.work, self.data)
         super().prepare()
 
@@ -29,6 +32,20 @@ class OnSlowDisk:
         super().kill()
         if self.disk:
             self.disk.close()
+
+
+class OnSaturatedDisk(OnSlowDisk):
+    """Has a device without delays, whose bandwidth is limited after the warm-up."""
+
+    deployment = SATURATED_DISK
+    delay_us = 0
+    disk_limit_mb_s = slow_disk.LIMIT_MB_S
+
+    def prepare_workload(self, workload: str) -> None:
+        if workload != "warm-up":
+            os.sync()
+            self.disk.limit_bandwidth()
+            self.conditions = slow_disk.calibrate(self.config.work, self.data)
 
 
 class Cluster:
@@ -103,6 +120,14 @@ class KafkaOnParallelDisk(OnSlowDisk, Kafka):
     deployment = PARALLEL_DISK
 
 
+class CorelaneOnSaturatedDisk(OnSaturatedDisk, Corelane):
+    pass
+
+
+class KafkaOnSaturatedDisk(OnSaturatedDisk, Kafka):
+    pass
+
+
 class CorelaneCluster(Cluster, Corelane):
     records = {"warm-up": (250_000, 0)}
 
@@ -117,7 +142,7 @@ class CorelaneCluster(Cluster, Corelane):
 
 
 class KafkaCluster(Cluster, Kafka):
-    records = {"warm-up": (250_000, 0), "rehearsal": (100_000, 0)}
+    records = {"warm-up": (2_000_000, 0), "rehearsal": (200_000, 0)}
     heap = "2g"
 
     def prepare(self):
@@ -144,4 +169,6 @@ class KafkaTlsCluster(Tls, KafkaCluster):
 
 
 CORELANE_DEPLOYMENTS = (CorelaneOnSlowDisk, CorelaneOnParallelDisk, CorelaneTls, CorelaneCluster, CorelaneTlsCluster)
+CORELANE_DEPLOYMENTS += (CorelaneOnSaturatedDisk,)
 KAFKA_DEPLOYMENTS = (KafkaOnSlowDisk, KafkaOnParallelDisk, KafkaTls, KafkaCluster, KafkaTlsCluster)
+KAFKA_DEPLOYMENTS += (KafkaOnSaturatedDisk,)

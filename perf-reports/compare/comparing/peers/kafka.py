@@ -227,15 +227,17 @@ class Kafka(KafkaProtocolPeer):
                 yield self.fixed_rate("warm-up-small", rate, self.end_to_end_records(rate))
         self.discard_messages()
         if used := {workload.client for workload in workloads if not workload.probed}:
-            yield from until_compiled(self.pids(), lambda: self.rehearsal(used))
+            consumes = any(not workload.writes or workload.name == "java-tail" for workload in workloads)
+            yield from until_compiled(self.pids(), lambda: self.rehearsal(used, consumes))
 
-    def rehearsal(self, used_clients):
+    def rehearsal(self, used_clients, consumes=True):
         records = self.records["rehearsal"][self.durable]
         if "loadgen" in used_clients:
             yield self.produce("rehearsal", KIB)
         if "java" in used_clients:
             yield self.java("produce", "rehearsal", 1, records)
-            yield self.java("consume", "rehearsal", 1, records)
+            if consumes:
+                yield self.java("consume", "rehearsal", 1, records)
         if "librdkafka" in used_clients:
             yield self.idempotent("rehearsal", records)
         self.discard_messages()

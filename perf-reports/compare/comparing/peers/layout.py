@@ -5,6 +5,7 @@ from ..targets import Target, max_cpu, min_throughput
 from . import headline
 from .clients import LIBRDKAFKA_RELEASE
 from .peer import REPORT_ORDER, STANDALONE
+from .slow_disk import DIRTY_BYTES_MAX
 from .workloads import WORKLOADS
 
 # (metric, heading, decimal places)
@@ -40,6 +41,7 @@ COLUMNS = [
     ("read_mb", "MB read from the disk", 0),
     ("device_sync_ms", "device: sync p50 ms", 2),
     ("device_mb_s", "device: MB/s", 0),
+    ("device_used_percent", "device: % of its bandwidth used", 0),
     ("peak_mb", "peak RSS MB", 0),
     ("rss_mb", "final RSS MB", 0),
     ("page_cache_mb", "final page cache MB", 0),
@@ -57,7 +59,9 @@ CHARTED = {
     "start": ["s"],
     "memory": ["start_mb"],
     "produce-1k": ["rec_s", "cpu_s_per_million", "peak_mb", "write_amplification"],
-    **dict.fromkeys(["java-1", "idempotent", "slow-sync"], ["rec_s", "cpu_s_per_million", "write_amplification"]),
+    **dict.fromkeys(
+        ["java-1", "idempotent", "slow-sync", "saturated-disk"], ["rec_s", "cpu_s_per_million", "write_amplification"]
+    ),
     **dict.fromkeys(LATENCY_ROWS, ["cpu_s_per_million", "p50_ms", "p99_ms"]),
     # Its CPU time is mostly the reader's.
     "beside-cold": ["p50_ms", "p99_ms"],
@@ -84,6 +88,10 @@ TARGETS = {
     "idempotent": [min_throughput(1.1), max_cpu(0.5), NODE_MEMORY],
     **dict.fromkeys(["idempotent-async", "slow-sync-async"], [min_throughput(1.4)]),
     "replicated": [min_throughput(3), max_cpu(0.2), Target("memory <= 3 x 150 MB", "peak_mb", at_most=450)],
+    "saturated-disk": [
+        Target(f"{side} saturates the disk: >= 90% of its bandwidth", "device_used_percent", at_least=90, of=side)
+        for side in ("corelane", "kafka")
+    ],
     "replicated-tls": [max_cpu(0.4)],
     "memory": [Target("<= 50 MB", "start_mb", at_most=50)],
 }
@@ -118,14 +126,17 @@ INTRODUCTION = [
     "the client, kernel workers and steal time. The kernel samples the whole machine's CPU time, which is therefore "
     "approximate. Only Corelane counts its allocations. Targets are judged by medians, even within the noise.",
     "The slow-sync rows use ext4 on an emulated device, which keeps its data in memory, delays each flush by 1 ms, and "
-    "shares the cores too. Kafka does not fsync in these rows.",
+    "shares the cores too. Kafka does not fsync in these rows. In saturated-disk, the device delays nothing but "
+    f"limits the bandwidth, and at most {DIRTY_BYTES_MAX >> 20} MiB of its pages may be dirty. That stands for a "
+    "load that lasts until the page cache absorbs no more. The kernel's workers, and so broker CPU, include the loop "
+    "device. In the replicated rows, all nodes share the cores and the disk, and each Corelane node has one shard.",
     "Every sample has a new broker, except that consumers read from the broker of their producer's row. The JVMs are "
     "warmed up with the kinds of load that are measured, and Kafka and Pulsar also with 2 GB. Before a throughput row, "
     "its client then writes 1 KiB records to new topics until compiling takes less than a tenth of the broker's CPU "
     "time, at most six times. The JIT column shows its share during the measurement. That time is not "
-    "counted in their CPU per GB or per record. Corelane is warmed up with 0.5 GB, both AMQP brokers with 100,000 "
-    "messages, and NATS with 50,000, or 2,000 if durable. Directly before end-to-end, each also gets 5,000 records "
-    "at 3,000 records/s.",
+    "counted in their CPU per GB or per record. Corelane is warmed up with 0.5 GB (half as a cluster), "
+    "both AMQP brokers with 100,000 messages, and NATS with 50,000, or 2,000 if durable. Directly before end-to-end, "
+    "each also gets 5,000 records at 3,000 records/s.",
 ]
 # How each peer is loaded. The report includes the entries for the peers that it contains.
 CLIENT_NOTES = {
@@ -161,11 +172,11 @@ def open_report(directory, date, setup, go_version):
     """Creates or reopens the report."""
     title = f"Corelane compared with other brokers, {date}"
     report = Report(directory, title, COLUMNS, {"script": "compare --peers", **setup})
-    report.manifest["text"][-1] += f" Go: {go_version}."
+    report.manifest["text"][-1] += f" Go: {go_version}. Corelane's build profile: {setup['profile']}."
     report.manifest["text"] += INTRODUCTION
     report.manifest.setdefault("clients", [])
     report.manifest["headline"] = headline.manifest_entries()
-    report.manifest["headline_text"] = headline.TEXT
+    report.manifest["headline_text"] = headline.text(setup["profile"])
     report.manifest["overview"] = {
         "title": f"Single broker, {setup['host']['cores']} cores shared with the client; medians, log scale",
         "panels": [

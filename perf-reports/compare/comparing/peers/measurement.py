@@ -154,6 +154,7 @@ def measure(peer, load, settle_seconds=0, probed=False):
             text = run_command(load, lambda: starts.append(Counters(pids, device, load.client)))
         before = starts[-1]
         wall, steal = time.monotonic() - before.time, before.steal_timer.metrics()
+        disk_after_load = device.counters()
         probed_figures = probe.stop() if probe else {}
         time.sleep(settle_seconds)
         sync_started = time.thread_time()
@@ -202,6 +203,9 @@ def measure(peer, load, settle_seconds=0, probed=False):
         # Dirty pages of a load's own warm-up reach the disk later, so these figures cover the warm-up too.
         written = after.disk["written_bytes"] - starts[0].disk["written_bytes"] - probe_syncs * BLOCK_BYTES
         metrics["device_written_mb"] = written / 1e6
+        if peer.disk_limit_mb_s:
+            written_in_load = disk_after_load["written_bytes"] - before.disk["written_bytes"]
+            metrics["device_used_percent"] = 100 * written_in_load / 1e6 / wall / peer.disk_limit_mb_s
         if settle_seconds:
             metrics["write_amplification"] = written / ((records + load.warm_up_records) * load.record_bytes)
     if requests := metrics.get("requests"):

@@ -24,6 +24,7 @@ LOAD_TIMEOUT_SECONDS = 150
 # The deployments that workloads run on.
 STANDALONE, SLOW_DISK, TLS_CLUSTER = "standalone", "slow-disk", "tls-cluster"
 PARALLEL_DISK, CLUSTER, TLS, JMS, JMS_CLUSTER = "parallel-disk", "cluster", "tls", "jms", "jms-cluster"
+SATURATED_DISK = "saturated-disk"
 
 REPORT_ORDER = (
     "corelane kafka pulsar redis-streams nats artemis corelane-rocketmq rocketmq corelane-amqp rabbitmq"
@@ -94,6 +95,8 @@ class Peer:
     deployment = STANDALONE
     # Measured properties of the deployment, which are added to each sample.
     conditions = {}
+    # The bandwidth to which the disk is limited, if any.
+    disk_limit_mb_s: int | None = None
     # Whether the recommended settings already fsync before each acknowledgement, so that there is no durable variant.
     is_durable_by_default = False
     # Whether the peer runs only the workloads that name it, which have a Java client.

@@ -1,14 +1,16 @@
-"""A block device whose syncs take 1 ms: a loop device on the file that slow_file.c serves.
+"""A block device with slow syncs or little bandwidth: a loop device on the file that slow_file.c serves.
 
-Needs root, /dev/fuse, loop devices and mkfs.ext4.
+Needs root, /dev/fuse, loop devices and mkfs.ext4. Limiting the bandwidth needs Linux 6.2.
 """
 
 import contextlib
+import pathlib
 import subprocess
 import time
 
 from testkit.packages import run
 
+from .. import host
 from .clients import c_program
 from .host_probe import HostProbe
 from .peer import PeerError
@@ -16,19 +18,23 @@ from .peer import PeerError
 SIZE_BYTES = 4 << 30
 FLUSH_US = 1000
 CALIBRATION_MIB = 128
+LIMIT_MB_S = 100
+# By default, Linux would let a whole sample remain dirty, and a broker that does not sync would never meet the limit.
+DIRTY_BYTES_MAX = 64 << 20
 
 
 class SlowDisk(contextlib.ExitStack):
     """`close` unmounts the disk and frees its memory, also after `mount` has failed."""
 
-    def mount(self, work, directory, image, is_parallel):
-        """Mounts a device that flushes serially, or one that completes each write after 1 ms, in parallel."""
+    def mount(self, work, directory, image, is_parallel, delay_us):
+        """Mounts a device that delays its flushes serially, or one that delays each write, in parallel."""
         image.touch()
         mode = "parallel" if is_parallel else "serial"
-        command = [c_program(work, "slow_file"), image, str(SIZE_BYTES), str(FLUSH_US), mode]
+        command = [c_program(work, "slow_file"), image, str(SIZE_BYTES), str(delay_us), mode]
         # The server has its own session, because it must survive Ctrl-C until ext4 is unmounted.
         options = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "start_new_session": True}
-        server = self.enter_context(subprocess.Popen(command, text=True, **options))
+        server = self.enter_context(subprocess.Popen(command, text=True, stdin=subprocess.PIPE, **options))
+        self.server, self.directory = server, directory
         self.callback(server.kill)
         if (line := server.stdout.readline().strip()) != "mounted":
             raise PeerError(f"cannot create the slow device, which needs root: {line}")
@@ -39,6 +45,16 @@ class SlowDisk(contextlib.ExitStack):
         if is_parallel:
             device = run(["findmnt", "--noheadings", "--output", "SOURCE", directory]).strip()
             run(["losetup", "--direct-io=on", device])
+
+    def limit_bandwidth(self) -> None:
+        """Limits the bandwidth of a parallel device, and its share of dirty pages."""
+        print(LIMIT_MB_S * 10**6, file=self.server.stdin, flush=True)
+        settings = pathlib.Path(f"/sys/block/{host.Device(self.directory).name}/bdi")
+        # These settings outlive the mount. Restoring the ratio also restores max_bytes.
+        for name in "max_ratio_fine", "strict_limit":
+            self.callback((settings / name).write_text, host.read(settings / name))
+        (settings / "max_bytes").write_text(str(DIRTY_BYTES_MAX))
+        (settings / "strict_limit").write_text("1")
 
 
 def calibrate(work, directory):

@@ -8,7 +8,8 @@ from typing import Callable
 from ..workloads import BATCHED, RANDOM_PARTITIONS, UNBATCHED
 from .measurement import execute, until_compiled
 from .peer import CLUSTER, END_TO_END_RATE, KIB, PARALLEL_DISK, PARTITIONS, SLOW_DISK, STANDALONE, TLS_CLUSTER
-from .peer import END_TO_END_SECONDS, JMS, JMS_CLUSTER, TLS, Load, Peer
+from .peer import END_TO_END_SECONDS, JMS, JMS_CLUSTER, SATURATED_DISK, TLS, Load, Peer
+from .slow_disk import LIMIT_MB_S
 
 SETTLE_SECONDS = 2
 LAG_SECONDS = 5
@@ -41,9 +42,13 @@ class Workload:
     writes: bool = False
     # Whether the disk and the scheduler are probed beside the load.
     probed: bool = False
+    # The variants that this invocation leaves out.
+    skipped: tuple = ()
 
     def applies_to(self, peer):
         if peer.deployment != self.deployment or (peer.durable and not self.create_load):
+            return False
+        if peer.variant in self.skipped:
             return False
         return peer.variant in self.variants if self.variants else not peer.java_only
 
@@ -302,6 +307,13 @@ WORKLOADS = [
     ),
     idempotent("slow-sync-parallel", ", 1 ms writes that the device serves in parallel", deployment=PARALLEL_DISK),
     java_producers(
+        "saturated-disk",
+        f"Four Java producers with default settings, and a disk that writes {LIMIT_MB_S} MB/s",
+        4,
+        1_500_000,
+        deployment=SATURATED_DISK,
+    ),
+    java_producers(
         "replicated",
         "One Java producer with default settings, three replicas on one machine; CPU and memory are sums",
         1,
@@ -321,7 +333,7 @@ WORKLOADS = [
         "replicated-tls",
         "One Java producer with default settings, three replicas on one machine, TLS; CPU and memory are sums",
         1,
-        100_000,
+        600_000,
         deployment=TLS_CLUSTER,
     ),
 ]
