@@ -15,6 +15,7 @@ pub mod attention;
 pub mod backup;
 pub mod connections;
 pub mod discards;
+pub mod disk_probe;
 pub mod flow;
 pub mod forwards;
 pub mod groups;

@@ -6,6 +6,7 @@
 
 mod attention;
 mod dead_letters;
+mod disk_probe;
 mod groups;
 mod local;
 mod traffic;
@@ -50,6 +51,8 @@ pub struct Monitor {
     pub stalled_links: Gauge,
     /// The reports for the list "Needs attention".
     pub attention: Attention,
+    /// Whether a write that checks this shard's disk for `corelane cluster may-stop` is in flight.
+    is_probing_disk: Cell<bool>,
     scan: RefCell<Arc<PartitionScan>>,
     groups: groups::GroupMonitor,
     node: RefCell<Option<NodeReport>>,
@@ -80,9 +83,10 @@ impl Monitor {
     }
 }
 
-/// Starts the monitoring tasks of a shard, and registers the operation `traffic/status`.
+/// Starts the monitoring tasks of a shard, and registers their operations.
 pub fn spawn(context: &Rc<Context>) {
     traffic::register(context);
+    disk_probe::register(context);
     groups::spawn(context);
     reactor::spawn(Priority::Background, "partition-scan", scan_partitions(Rc::clone(context))).detach();
     let connections = Rc::clone(&context.connections);
@@ -101,8 +105,8 @@ async fn scan_partitions(context: Rc<Context>) {
         let elapsed = std::mem::replace(&mut started_at, reactor::now()).elapsed();
         let scan = scanner.scan(&context.shard, elapsed).await;
         let pause = ACTIVITY_INTERVAL + PARTITION_SCAN_PAUSE * scan.sizes.len() as u32;
-        dead_letters.publish(&context, &scan).await;
         context.monitor.scan.replace(Arc::new(scan));
+        dead_letters.publish(&context, &context.monitor.partition_scan()).await;
         reactor::tick(pause).await;
     }
 }

@@ -2,6 +2,7 @@
 
 mod balance;
 mod decommission;
+mod may_stop;
 mod nodes;
 mod permissions;
 mod replication;
@@ -37,17 +38,7 @@ pub(crate) fn run(command: &ClusterCommand) -> Result<(), CliError> {
     let message = match command {
         ClusterCommand::Status { nodes, node } => return nodes::cluster_status(*nodes, *node),
         ClusterCommand::MayStop { node, ignore_permanent } => {
-            let state = ClusterState::fetch(server)?;
-            state.check_node(*node)?;
-            if let Some(reason) = state.stop_blocker(*node, *ignore_permanent) {
-                return Err(CliError::Failed(format!("node {node} cannot be stopped safely: {reason}")));
-            }
-            match state.stop_blocker(*node, false) {
-                Some(reason) => {
-                    format!("node {node} can be stopped, since waiting would not change this: {reason}")
-                }
-                None => format!("node {node} can be stopped safely"),
-            }
+            may_stop::run(server, *node, *ignore_permanent)?
         }
         ClusterCommand::Wait { timeout_seconds, nodes } => {
             let problem = |state: &ClusterState| {

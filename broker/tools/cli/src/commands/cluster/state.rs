@@ -94,6 +94,8 @@ pub(crate) struct Node {
     rejects_writes: bool,
     /// Whether the node responded to this command, knows a controller, and is not stopping.
     pub(crate) is_up: bool,
+    /// Whether a disk has failed a probe, which only `may-stop` makes.
+    pub(crate) is_hung: bool,
     pub(crate) is_voter: bool,
     pub(crate) is_voter_only: bool,
     pub(crate) directory: Uuid,
@@ -518,9 +520,9 @@ impl ClusterState {
             return self.worst_problem();
         }
         let voters = || self.nodes.iter().filter(|(_, node)| node.is_voter);
-        let (total, remaining) =
-            (voters().count(), voters().filter(|(other, node)| **other != id && node.is_up).count());
-        let are_others_up = voters().all(|(other, node)| *other == id || node.is_up);
+        let others = || voters().filter(|(other, _)| **other != id);
+        let remaining = others().filter(|(_, node)| node.is_up && !node.is_hung).count();
+        let (total, are_others_up) = (voters().count(), remaining == others().count());
         if remaining <= total / 2 && !(ignores_permanent && are_others_up) {
             return Some(format!(
                 "only {remaining} of {} would remain, which is not a majority",
@@ -538,8 +540,8 @@ impl ClusterState {
                  --replicas 3`"
             ));
         }
-        let stays =
-            |other: &&i32| **other != id && self.nodes.get(other).is_some_and(|node| !node.rejects_writes);
+        let is_writable = |node: &Node| !node.rejects_writes && !node.is_hung;
+        let stays = |other: &&i32| **other != id && self.nodes.get(other).is_some_and(is_writable);
         let falls_below = |partition: &PartitionState, needed: usize| {
             let needed = needed.min(partition.replicas.len().saturating_sub(usize::from(ignores_permanent)));
             is_affected(partition) && partition.in_sync.iter().filter(stays).count() < needed
