@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use testkit::admin::Admin;
 use testkit::metrics::{get, samples, sum};
 use testkit::records::{Record, assert_topic_contains, send_all};
-use testkit::{Broker, Cluster, eventually, program, run_to_exit};
+use testkit::{Broker, Bucket, Cluster, eventually, program, run_to_exit};
 
 /// The name of each verdict and its exit code, indexed by the value of the metric.
 const VERDICTS: [(&str, i32); 3] = [("healthy", 0), ("degraded", 1), ("unavailable", 4)];
@@ -111,6 +111,32 @@ fn drift_is_reported_by_every_node_but_does_not_block_a_rolling_restart() {
     }
     nodes[2].restart();
     await_verdict(&nodes[0], "healthy", &[]);
+}
+
+#[test]
+fn may_stop_does_not_count_on_an_idle_follower_that_cannot_write() {
+    let nodes: [Broker; 3] = Broker::launch_cluster(|_| Vec::new());
+    nodes.iter().for_each(Broker::wait_ready);
+    eventually("node 2 may stop", || run(&nodes[0], "cluster may-stop 2").0 == 0);
+    let probe = nodes[2].data_dir().join("probe");
+    std::fs::remove_file(&probe).unwrap();
+    std::fs::create_dir(&probe).unwrap();
+    let (code, _, stderr) = run(&nodes[0], "cluster may-stop 2");
+    assert!(code == 1 && stderr.contains("a disk of node 3 is hung or has failed"), "{stderr}");
+    assert_eq!(run(&nodes[0], "cluster may-stop 3").0, 0);
+}
+
+#[test]
+fn verdict_says_that_it_does_not_cover_the_bucket() {
+    let bucket = Bucket::new();
+    let cluster = Cluster::with_bucket(1, &bucket, &[]);
+    let end =
+        "not checked: the contents of the bucket; run `corelane remote check --full`\nhealth: healthy\n";
+    for line in ["status", "status --attention", "cluster status"] {
+        let output = cluster.cli().ok(line);
+        assert!(output.ends_with(end), "{output}");
+    }
+    assert_eq!(run(&Broker::start(), "status").1["unchecked"], json!([]));
 }
 
 #[test]

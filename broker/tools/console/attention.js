@@ -70,6 +70,7 @@ export function attentionPanel() {
     const notes = [
       !rows.length && status.health === "healthy" && !missing.length && "Nothing needs attention.",
       status.health === "unavailable" && "The backlogs in unavailable partitions are missing or old.",
+      ...(status.unchecked ?? []).map((part) => `Not checked: ${part}.`),
       omitted > 0 && `Entries that are not listed: ${count(omitted)}.`,
       ...missing.map((id) => `The report of node ${id} is missing.`),
     ];

@@ -452,6 +452,7 @@ const OBJECTS: &[(&str, &[Member<'static>])] = &[
         &[
             ("health", "string", "The verdict: healthy or degraded."),
             ("problems", "[string]", "The reasons for the verdict."),
+            ("unchecked", "[string]", "What the verdict does not cover."),
             ("cluster", "string", "The cluster ID."),
             ("leaderless", "integer", "The number of partitions without a leader."),
             ("under_replicated", "integer", "The number of partitions with a replica outside the ISR."),

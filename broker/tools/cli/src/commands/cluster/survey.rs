@@ -23,6 +23,9 @@ use crate::commands::disks;
 /// A broker that takes longer than this for a response counts as unresponsive.
 const BROKER_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// What the verdict of a cluster with a bucket does not cover.
+const BUCKET_UNCHECKED: &str = "the contents of the bucket; run `corelane remote check --full`";
+
 /// The state of a cluster and of each of its brokers.
 pub(crate) struct Survey {
     pub(crate) state: ClusterState,
@@ -42,7 +45,7 @@ pub(crate) struct BrokerDetails {
     pub(crate) dirs: Vec<DescribeLogDirsResult>,
 }
 
-/// Corelane-specific settings of a broker. All fields are `None` for a Kafka broker.
+/// Corelane-specific settings of a broker. All fields are unset for a Kafka broker.
 #[derive(Debug, Default)]
 pub(crate) struct BrokerSettings {
     /// Number of shards. Also `None` with `listen=direct`, where each broker is a single shard.
@@ -51,6 +54,7 @@ pub(crate) struct BrokerSettings {
     pub(crate) commit_logs_bytes: Option<i64>,
     /// The value of `free.bytes.min`.
     pub(crate) free_bytes_min: Option<i64>,
+    has_bucket: bool,
 }
 
 impl Survey {
@@ -104,8 +108,12 @@ impl Survey {
     /// Prints a command's output followed by the verdict. Fails with the problems unless the cluster is healthy.
     pub(crate) fn finish(&self, mut json: Value, text: &[u8]) -> Result<(), CliError> {
         (json["health"], json["problems"]) = (self.verdict.name().into(), self.problems.clone().into());
+        let unchecked =
+            self.details.iter().flatten().any(|it| it.settings.has_bucket).then_some(BUCKET_UNCHECKED);
+        json["unchecked"] = unchecked.into_iter().collect();
         output::print(&json, |_| {
-            format!("{}health: {}\n", String::from_utf8_lossy(text), self.verdict.name())
+            let unchecked = unchecked.map(|part| format!("not checked: {part}\n")).unwrap_or_default();
+            format!("{}{unchecked}health: {}\n", String::from_utf8_lossy(text), self.verdict.name())
         })?;
         let Some((last, others)) = self.problems.split_last() else { return Ok(()) };
         for problem in others {
@@ -148,7 +156,14 @@ impl BrokerDetails {
 
 impl BrokerSettings {
     fn fetch(connection: &mut Connection, id: i32) -> Result<Self, CliError> {
-        let names = ["cores", "listen", "commit.log.bytes", "free.bytes.min", "log.dirs"];
+        let names = [
+            "cores",
+            "listen",
+            "commit.log.bytes",
+            "free.bytes.min",
+            "log.dirs",
+            "remote.log.storage.system.enable",
+        ];
         let resource = DescribeConfigsResource {
             resource_type: RESOURCE_BROKER,
             resource_name: Str::from(id.to_string()),
@@ -174,6 +189,7 @@ impl BrokerSettings {
             commit_logs_bytes: number("commit.log.bytes")
                 .map(|bytes| bytes.saturating_mul(shards_per_disk.unwrap_or(1))),
             free_bytes_min: number("free.bytes.min"),
+            has_bucket: value("remote.log.storage.system.enable") == Some("true"),
         })
     }
 }
