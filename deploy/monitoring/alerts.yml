@@ -194,9 +194,9 @@ groups:
           summary: 'p99 fsync latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}'
           description: 'Every produce request waits for an fsync. Check dmesg, and check for other processes that use the disk.'
 
-      # Paused forwards have their own, critical alert.
+      # Paused forwards have their own, critical alert, and healthy applications can stay `unknown`.
       - alert: CorelaneNeedsAttention
-        expr: max by (job, symptom, kind, vhost, name) (corelane_attention_seconds{symptom!="forward-paused"})
+        expr: max by (job, symptom, kind, vhost, name) (corelane_attention_seconds{symptom!~"forward-paused|unknown"})
         for: 5m
         labels: { severity: warning }
         annotations:

@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use broker_server::hooks::FeatureHooks;
+use broker_shard::PartitionId;
 use broker_shard::error_codes::AppendError;
 use broker_shard::partition::{AppendHandle, AppendOptions, Partition};
 use broker_shard::queues::QueueRequest;
@@ -28,6 +29,10 @@ impl FeatureHooks for Features {
         request: Box<QueueRequest>,
     ) -> LocalBoxFuture<'static, Option<ShardResponse>> {
         Box::pin(async move { Some(ShardResponse::Queue(Box::new(queue::serve(&self, *request).await))) })
+    }
+
+    fn consumed_offset(self: Rc<Self>, partition: PartitionId) -> LocalBoxFuture<'static, Option<i64>> {
+        Box::pin(async move { queue::retention::consumed_offset(&self, partition).await })
     }
 
     fn has_bucket_fault(&self) -> bool {

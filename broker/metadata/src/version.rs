@@ -70,6 +70,10 @@ pub const TOPIC_CREATORS: Gate = Gate {
 pub const DEAD_END_FINDINGS: Gate =
     Gate { version: 28, feature: "Reporting dead-letter routes", is_used_by: |_| false };
 
+/// The symptom of a consumer that may or may not be stuck, and the subscriptions that name Celery's client library.
+pub const UNKNOWN_FINDINGS: Gate =
+    Gate { version: 28, feature: "Reporting unknown progress", is_used_by: |_| false };
+
 /// The calls that pass a Kafka producer's requests on to a partition's leader or a transaction's coordinator.
 pub const FORWARDED_PRODUCE: Gate =
     Gate { version: 28, feature: "Forwarding a producer's batches", is_used_by: |_| false };
@@ -123,6 +127,7 @@ const GATES: &[Gate] = &[
     ATOMIC_COMMITS,
     FORWARDED_PRODUCE,
     DEAD_END_FINDINGS,
+    UNKNOWN_FINDINGS,
     WANTED_REPLICAS,
     TOPIC_CREATORS,
     OLD_PASSWORDS,

@@ -99,6 +99,8 @@ pub enum Symptom {
     DeadEnd,
     /// Committed transactions wait for one of their queues. The count is the transactions.
     CommitWaiting,
+    /// The broker cannot tell a stuck consumer from one that works as intended. The count is the messages in question.
+    Unknown,
 }
 
 /// One entry of the list "Needs attention". Findings with the same symptom, subject and client are merged: their counts
@@ -231,7 +233,7 @@ impl Subject {
 }
 
 impl Symptom {
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::DiskFilling,
         Self::ForwardPaused,
         Self::Stuck,
@@ -242,6 +244,7 @@ impl Symptom {
         Self::DeadLetters,
         Self::DeadEnd,
         Self::CommitWaiting,
+        Self::Unknown,
     ];
 
     /// Returns the name in JSON and in metric labels.
@@ -257,6 +260,7 @@ impl Symptom {
             Self::DeadLetters => "dead-letters",
             Self::DeadEnd => "dead-end",
             Self::CommitWaiting => "commit-waiting",
+            Self::Unknown => "unknown",
         }
     }
 }

@@ -39,7 +39,7 @@ pub struct Attention {
 #[derive(Serialize, Deserialize)]
 pub struct Entry {
     /// `disk-filling`, `forward-paused`, `stuck`, `rebalancing`, `nearly-full`, `no-consumers`, `falling-behind`,
-    /// `dead-letters`, `dead-end` or `commit-waiting`.
+    /// `dead-letters`, `dead-end`, `commit-waiting` or `unknown`.
     pub symptom: String,
     /// The resource that has the symptom.
     #[serde(flatten)]

@@ -6,6 +6,7 @@ use std::any::Any;
 use std::cell::OnceCell;
 use std::rc::{Rc, Weak};
 
+use broker_shard::PartitionId;
 use broker_shard::error_codes::AppendError;
 use broker_shard::partition::{AppendHandle, AppendOptions, Partition};
 use broker_shard::queues::QueueRequest;
@@ -28,6 +29,10 @@ pub trait FeatureHooks: Any {
         self: Rc<Self>,
         request: Box<QueueRequest>,
     ) -> LocalBoxFuture<'static, Option<ShardResponse>>;
+
+    /// Returns the furthest offset that a group has committed in a partition, or `None` if a coordinator is unavailable.
+    /// It is `i64::MAX` if the topic has queues, which keep their own progress.
+    fn consumed_offset(self: Rc<Self>, partition: PartitionId) -> LocalBoxFuture<'static, Option<i64>>;
 
     /// Returns whether the cluster has tiered records, and this node cannot use their bucket.
     fn has_bucket_fault(&self) -> bool;

@@ -242,8 +242,9 @@ fn record_positions(caller: &Caller<'_>, items: &[ReadItem], outcomes: &[ReadOut
         .iter()
         .zip(outcomes)
         .filter(|(_, it)| it.bytes > 0 || (is_sample && it.error == ErrorCode::None));
-    let specs = read.filter_map(|(item, _)| item.target.as_ref().ok());
-    let fetches = specs.map(|(_, spec)| (spec.id, spec.fetch_offset));
+    let fetches = read.filter_map(|(item, outcome)| {
+        item.target.as_ref().ok().map(|(_, spec)| (spec.id, spec.fetch_offset, outcome.bytes > 0))
+    });
     positions.record(caller.key, caller.client_id, fetches, timeout);
 }
 

@@ -34,8 +34,9 @@ type ConsumerKey = (SubjectKind, Str, ConsumerName);
 pub(super) struct Watch {
     /// The consumers that have settled records since the previous sample.
     settled: RefCell<BTreeMap<ConsumerName, Activity>>,
-    /// The POP client that has received each receipt. A proxy acknowledges on any of its connections.
-    receipts: RefCell<BTreeMap<String, ConsumerName>>,
+    /// The POP client that has received each receipt, and whether that has replaced another. A proxy acknowledges on any
+    /// of its connections.
+    receipts: RefCell<BTreeMap<String, (ConsumerName, bool)>>,
     /// The number of deliveries at the previous sample.
     delivered: Cell<u64>,
     dead: Cell<Growth>,
@@ -101,7 +102,7 @@ impl Watch {
     pub(super) fn note_receipt(&self, holder: String, client: &str) {
         let receipts = &mut *self.receipts.borrow_mut();
         if receipts.len() < FOLLOWED_MAX {
-            receipts.insert(holder, client.into());
+            receipts.insert(holder, (client.into(), false));
         }
     }
 }
@@ -110,11 +111,23 @@ impl Queue {
     /// Records a settlement for the POP client that has received the locks of `holder`.
     pub(super) fn note_receipt_settled(&self, holder: &str, activity: Activity) {
         let receipts = &mut *self.watch.receipts.borrow_mut();
-        if let Some(client) = receipts.get(holder) {
+        if let Some((client, _)) = receipts.get(holder) {
             self.watch.note_settled(client, activity);
         }
         if self.machine.borrow().held_count(holder) == 0 {
             receipts.remove(holder);
+        }
+    }
+
+    /// Records that a lock has passed from `old` to `new`. That delays a retry or renews the lock, but only a renewed
+    /// lock passes on again.
+    pub(super) fn note_receipt_changed(&self, old: &str, new: String) {
+        let Some((client, was_changed)) = self.watch.receipts.borrow().get(old).cloned() else { return };
+        self.note_receipt_settled(old, Activity { has_returned: !was_changed, ..Activity::default() });
+        let receipts = &mut *self.watch.receipts.borrow_mut();
+        // Messages that wait for their retries must leave room for new deliveries.
+        if receipts.len() < FOLLOWED_MAX / 2 {
+            receipts.insert(new, (client, true));
         }
     }
 
@@ -124,9 +137,14 @@ impl Queue {
         let (depth, delivered) = (self.depth(), machine.counters().delivered);
         let mut consumers = self.watch.settled.take();
         if rules.locks_by_receipt {
-            self.watch.receipts.borrow_mut().retain(|holder, client| {
+            self.watch.receipts.borrow_mut().retain(|holder, (client, is_changed)| {
                 let held = machine.held_count(holder);
-                consumers.entry(Arc::clone(client)).or_default().held += held;
+                let activity = consumers.entry(Arc::clone(client)).or_default();
+                if *is_changed {
+                    activity.set_aside += held;
+                } else {
+                    activity.held += held;
+                }
                 held > 0
             });
         } else {
@@ -185,7 +203,7 @@ impl Watcher {
         yielding::for_each(earlier.keys(), |key| _ = activities.entry(key.clone()).or_default()).await;
         yielding::for_each(activities, |(key, activity)| {
             let mut stall = earlier.remove(&key).unwrap_or_default();
-            if let Some(since_ms) = stall.observe(activity, now_ms, after_ms) {
+            if let Some(found) = stall.observe(activity, now_ms, after_ms) {
                 let (kind, group, name) = &key;
                 let client = members.get(group).and_then(|members| members.get(name)).unwrap_or(name);
                 let protocol = if *kind == SubjectKind::Group {
@@ -194,7 +212,7 @@ impl Watcher {
                     ClientProtocol::Kafka
                 };
                 let subject = Subject::new(*kind, None, group);
-                report.add_finding(activity.finding(subject, protocol.name(), client, since_ms));
+                report.add_finding(activity.finding(subject, protocol.name(), client, found));
             }
             self.stalls.extend(stall.is_running().then_some((key, stall)));
         })

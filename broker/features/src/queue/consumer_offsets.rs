@@ -54,14 +54,22 @@ pub(super) struct Position {
     pub(super) offset: i64,
 }
 
-/// Selects the groups that have no queue on a partition, and need records below `end`.
+/// Selects groups by their offsets in a partition.
 #[derive(Serialize, Deserialize)]
 struct Query {
     topic: String,
     index: i32,
-    end: i64,
-    /// Whether only those groups count that have a POP queue on another partition of the topic.
-    is_pop_only: bool,
+    wanted: Wanted,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+enum Wanted {
+    /// The slowest groups that have no queue on the partition, and need records below this offset.
+    Below(i64),
+    /// The slowest groups that have a POP queue only on other partitions of the topic.
+    Pop,
+    /// The group or redrive that has come furthest, on each coordinator.
+    Furthest,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -86,6 +94,21 @@ pub(super) async fn below(
     partition: PartitionId,
     end: i64,
 ) -> Option<Vec<Position>> {
+    ask_in_round(features, partition, Wanted::Below(end)).await
+}
+
+/// Returns the highest committed offset in a partition, which is 0 without any, or `None` if that is not known.
+pub(super) async fn furthest(features: &Rc<Features>, partition: PartitionId) -> Option<i64> {
+    let positions = ask_in_round(features, partition, Wanted::Furthest).await?;
+    let is_known = RETENTION_QUERIES.is_open(&features.context.shard.image());
+    is_known.then(|| positions.iter().map(|position| position.offset).fold(0, i64::max))
+}
+
+async fn ask_in_round(
+    features: &Rc<Features>,
+    partition: PartitionId,
+    wanted: Wanted,
+) -> Option<Vec<Position>> {
     let (queries, image) = (&features.queues.group_queries, features.context.shard.image());
     if image.offsets_topic().is_none() || !RETENTION_QUERIES.is_open(&image) {
         return Some(Vec::new());
@@ -93,7 +116,7 @@ pub(super) async fn below(
     let topic = image.topic_by_id(&partition.topic)?.name.to_string();
     drop(image);
     let (sender, receiver) = oneshot::channel();
-    let query = Query { topic, index: partition.index, end, is_pop_only: false };
+    let query = Query { topic, index: partition.index, wanted };
     queries.waiting.borrow_mut().push((query, sender));
     if !queries.is_running.replace(true) {
         spawn("queue-groups", run_rounds(Rc::clone(features)));
@@ -109,8 +132,7 @@ pub(super) async fn pop_groups(context: &Rc<Context>, partition: PartitionId) ->
     if topic.partitions.len() == 1 || image.offsets_topic().is_none() || !RETENTION_QUERIES.is_open(&image) {
         return Some(Vec::new());
     }
-    let query =
-        Query { topic: topic.name.to_string(), index: partition.index, end: i64::MAX, is_pop_only: true };
+    let query = Query { topic: topic.name.to_string(), index: partition.index, wanted: Wanted::Pop };
     drop(image);
     ask_coordinators(context, FindGroups(vec![query])).await?.pop()
 }
@@ -152,7 +174,7 @@ async fn serve(Caller { context, .. }: Caller, FindGroups(queries): FindGroups) 
     let count = context.shard.image().offsets_topic().map_or(0, |topic| topic.partitions.len() as i32);
     let (mut response, mut slowest) = (FoundGroups::default(), vec![Vec::<(i64, Str)>::new(); queries.len()]);
     let topics: Vec<Str> = queries.iter().map(|query| query.topic.clone().into()).collect();
-    let wanted = queries.iter().zip(&topics).filter(|(query, _)| !query.is_pop_only);
+    let wanted = queries.iter().zip(&topics).filter(|(query, _)| matches!(query.wanted, Wanted::Below(_)));
     let selection = TopicSelection::new(wanted.map(|(_, topic)| topic.clone()));
     for index in 0..count {
         let Some(runtime) = context.groups.get(index) else { continue };
@@ -160,16 +182,27 @@ async fn serve(Caller { context, .. }: Caller, FindGroups(queries): FindGroups) 
         let Ok(subscribers) = uncommitted_subscribers(&runtime, &selection).await else { continue };
         let searched = runtime.with_coordinator(|groups, _| {
             for ((query, topic), slowest) in queries.iter().zip(&topics).zip(&mut slowest) {
-                let readers = groups.offsets_in(topic, query.index).filter_map(|(group, value)| {
+                let offsets = groups.offsets_in(topic, query.index);
+                let end = match query.wanted {
+                    Wanted::Below(end) => end,
+                    Wanted::Pop => i64::MAX,
+                    Wanted::Furthest => {
+                        let committed =
+                            offsets.filter_map(|(group, value)| Some((value?.offset, group.clone())));
+                        *slowest = Vec::from_iter(committed.chain(slowest.pop()).max());
+                        continue;
+                    }
+                };
+                let readers = offsets.filter_map(|(group, value)| {
                     let has_queue =
                         value.is_some_and(|value| value.metadata.starts_with(POP_METADATA_PREFIX));
                     // The position of a redrive stays for good.
                     let is_wanted = !has_queue
                         && !group.ends_with(REDRIVE_GROUP_SUFFIX)
-                        && (!query.is_pop_only || groups.pops_from(group, topic));
+                        && (query.wanted != Wanted::Pop || groups.pops_from(group, topic));
                     is_wanted.then(|| (value.map_or(0, |value| value.offset), group.clone()))
                 });
-                slowest.extend(readers.filter(|(offset, _)| *offset < query.end));
+                slowest.extend(readers.filter(|(offset, _)| *offset < end));
                 slowest.extend(subscribers.get(topic).into_iter().flatten().map(|group| (0, group.clone())));
                 slowest.sort_unstable();
                 slowest.truncate(GROUPS_MAX);

@@ -244,9 +244,7 @@ impl PopQueue {
         self.0
             .update(|machine| machine.transfer_lock(offset, [&old, &new], lock_ms, counts, now_ms()))
             .map_err(|_| ErrorCode::InvalidRecordState)?;
-        // The new receipt is not followed, because the message usually waits for its retry.
-        self.0
-            .note_receipt_settled(&old, stall::Activity { has_returned: true, ..stall::Activity::default() });
+        self.0.note_receipt_changed(&old, new);
         Ok(self.0.journal.commit_changes())
     }
 

@@ -116,6 +116,14 @@ pub(crate) async fn expiry_limit(
     Offset(needed.max(floor).min(declared))
 }
 
+/// See [`FeatureHooks::consumed_offset`](broker_server::hooks::FeatureHooks::consumed_offset).
+pub(crate) async fn consumed_offset(features: &Rc<Features>, partition: PartitionId) -> Option<i64> {
+    if has_queues(&features.context, partition).await? {
+        return Some(i64::MAX);
+    }
+    consumer_offsets::furthest(features, partition).await
+}
+
 /// Returns whether no user has set `retention.ms` for a partition, on its topic or on the broker.
 fn has_default_retention(context: &Context, partition: &Partition) -> bool {
     let image = context.shard.image();

@@ -177,7 +177,18 @@ pub(crate) struct Subscribe {
 pub(crate) struct Identity {
     /// See [`broker_metrics::attention::describe_client`].
     pub(crate) description: String,
-    pub(crate) is_stomp: bool,
+    pub(crate) kind: ClientKind,
+}
+
+/// The clients that monitoring tells apart.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum ClientKind {
+    #[default]
+    Amqp,
+    Stomp,
+    /// The library of Celery, whose workers hold tasks until they are due. It needs
+    /// [`UNKNOWN_FINDINGS`](broker_metadata::version::UNKNOWN_FINDINGS).
+    PyAmqp,
 }
 
 /// Permission to deliver. A host delivers while both amounts are positive, so the last message may exceed `bytes`.

@@ -384,13 +384,14 @@ impl Channel {
         part: QueuePart,
         consumer: Option<&Consumer>,
     ) -> Subscribe {
+        let identify = || self.messaging.stats.identify(&self.client, &self.messaging.context.shard.image());
         Subscribe {
             subscription,
             part,
             consumer: consumer.map(|consumer| self.describe(consumer, part)),
             is_resumed: consumer.is_some_and(|consumer| consumer.is_started),
             client: self.client.user.key.to_bits(),
-            identity: self.identity.get_or_init(|| self.messaging.stats.identify(&self.client)).clone(),
+            identity: self.identity.get_or_init(identify).clone(),
         }
     }
 

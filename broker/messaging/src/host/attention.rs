@@ -1,6 +1,8 @@
 //! Reports the backlog of a queue, its stuck consumers, and the dead letters that accumulate in it.
 
-use broker_features::queue::stall::Activity;
+use std::collections::BTreeMap;
+
+use broker_features::queue::stall::{Activity, Stall};
 use broker_metadata::messaging::jms;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueType, STOMP_SUBSCRIPTION_PREFIX};
 use broker_metrics::attention::{Backlog, Finding, Growth, Report, Subject, SubjectKind, Symptom};
@@ -10,17 +12,22 @@ use wire::amqp::table::ValueView;
 use wire::kafka::Uuid;
 
 use super::changed::Visitor;
-use super::queue::{Host, State};
-use crate::consume::protocol::Identity;
+use super::queue::{Host, State, Subscriber};
+use crate::consume::protocol::{ClientKind, Identity};
 use crate::limits::NEAR_LIMIT_PERCENT;
 use crate::store::Store;
 use crate::{Message, Messaging, dead_letter};
+
+/// The maximum number of connections whose `basic.get` one host follows.
+const GETTERS_MAX: usize = 16;
 
 /// The state that a host keeps between two passes.
 #[derive(Default)]
 pub(super) struct Watch {
     /// The client of the latest consumer. It remains when that has left.
     pub(super) last_consumer: Option<Identity>,
+    /// Whether the latest consumer to leave had received messages, and acknowledged none.
+    pub(super) has_consumer_failed: bool,
     /// The latest measurement of the age of the oldest unfinished message.
     pub(super) oldest_age_ms: u64,
     measured_at: Instant,
@@ -30,6 +37,8 @@ pub(super) struct Watch {
     delivered: u64,
     growth: Option<Growth>,
     nearly_full_since_ms: Option<i64>,
+    /// The clients of `basic.get`, by description. Their subscriptions end whenever they have settled their messages.
+    getters: BTreeMap<String, (Activity, Stall)>,
 }
 
 /// The facts about the oldest message of a queue that show its purpose.
@@ -97,6 +106,19 @@ impl Head {
 }
 
 impl Watch {
+    /// Adds to the activity of a client without a consumer. Returns `false` if the client is not followed.
+    pub(super) fn note_getter(&mut self, client: &Identity, activity: Activity) -> bool {
+        if let Some((known, _)) = self.getters.get_mut(&client.description) {
+            known.add(activity);
+            return true;
+        }
+        let is_followed = activity.has_returned && self.getters.len() < GETTERS_MAX;
+        if is_followed {
+            self.getters.insert(client.description.clone(), (activity, Stall::default()));
+        }
+        is_followed
+    }
+
     /// Adds the time since the measurement to the age, for a queue whose oldest message has stayed.
     pub(super) fn advance_age(&mut self) {
         let elapsed = std::mem::replace(&mut self.measured_at, reactor::now()).elapsed();
@@ -123,7 +145,9 @@ impl Watch {
     /// Returns the protocol of the queue's consumers.
     fn protocol(&self, queue: &QueueDefinition) -> &'static str {
         let is_stomp_queue = queue.name.starts_with(STOMP_SUBSCRIPTION_PREFIX);
-        protocol_name(self.last_consumer.as_ref().map_or(is_stomp_queue, |client| client.is_stomp))
+        protocol_name(
+            self.last_consumer.as_ref().map_or(is_stomp_queue, |client| client.kind == ClientKind::Stomp),
+        )
     }
 }
 
@@ -175,7 +199,10 @@ impl<'a> Pass<'a> {
         let is_nearly_full = self.messaging.stats.nearly_full.borrow().contains(&host.part);
         watch.nearly_full_since_ms =
             is_nearly_full.then(|| watch.nearly_full_since_ms.unwrap_or(self.now_ms));
-        if is_nearly_full || state.subscribers.values().any(|it| it.stall.is_running()) {
+        if is_nearly_full
+            || !watch.getters.is_empty()
+            || state.subscribers.values().any(|it| it.stall.is_running())
+        {
             self.messaging.hosts.revisit(Visitor::Reports, host.part);
         }
         if messages == 0 && consumers == 0 {
@@ -199,6 +226,14 @@ impl<'a> Pass<'a> {
             let finding = Finding::new(Symptom::NearlyFull, subject.clone(), protocol, since_ms, messages);
             self.report.add_finding(Finding { client: client.clone(), detail, ..finding });
         }
+        // A durable subscription exists so that its subscriber can be offline. A virtual topic feeds work queues.
+        let is_offline = consumers == 0
+            && !watch.has_consumer_failed
+            && queue.is_subscription()
+            && jms::virtual_topic_of(&queue.name).is_none();
+        let is_set_aside = ready == 0
+            && depth.unacknowledged > 0
+            && state.subscribers.values().all(|it| it.held == 0 || may_set_aside(it, &queue));
         Some(Backlog {
             subject,
             protocol: protocol.to_owned(),
@@ -206,7 +241,7 @@ impl<'a> Pass<'a> {
             age_ms: (messages > 0).then_some(watch.oldest_age_ms),
             consumers,
             client,
-            may_wait: purpose != Purpose::Work,
+            may_wait: purpose != Purpose::Work || is_offline || is_set_aside,
         })
     }
 
@@ -222,7 +257,7 @@ impl<'a> Pass<'a> {
         let delivered = store.counters().delivered;
         let unwanted =
             if std::mem::replace(&mut watch.delivered, delivered) == delivered { ready } else { 0 };
-        // A consumer timeout states how long messages are meant to be held, as Celery does with tasks that are not due.
+        // A consumer timeout states how long messages are meant to be held.
         let after_ms = self.after_ms.max(queue.settings.consumer_timeout_ms.unwrap_or(0) / 2);
         let mut largest = None::<(u64, &Identity)>;
         for (&holder, subscriber) in subscribers {
@@ -231,21 +266,45 @@ impl<'a> Pass<'a> {
             let is_waited_for =
                 schedule.lacks_credit(holder) && !store.is_selecting(holder) && store.has_messages(holder);
             let waiting = if is_waited_for { unread.unwrap_or(unwanted) } else { 0 };
-            let activity =
-                Activity { held: subscriber.held, waiting, ..std::mem::take(&mut subscriber.settled) };
-            let stuck_since_ms = subscriber.stall.observe(activity, self.now_ms, after_ms);
+            // Celery raises its prefetch limit for each task that is not due, so those never make other messages wait.
+            let set_aside =
+                if waiting == 0 && may_set_aside(subscriber, queue) { subscriber.held } else { 0 };
+            let held = subscriber.held - set_aside;
+            let activity = Activity { held, set_aside, waiting, ..std::mem::take(&mut subscriber.settled) };
             let client = &subscriber.identity;
-            if let Some(since_ms) = stuck_since_ms {
-                let (subject, protocol) = (subject_of(queue), protocol_name(client.is_stomp));
-                self.report.add_finding(activity.finding(subject, protocol, &client.description, since_ms));
+            if subscriber.consumer.is_none() && watch.note_getter(client, activity) {
+                subscriber.stall = Stall::default();
+            } else if let Some(found) = subscriber.stall.observe(activity, self.now_ms, after_ms) {
+                let (subject, protocol) =
+                    (subject_of(queue), protocol_name(client.kind == ClientKind::Stomp));
+                self.report.add_finding(activity.finding(subject, protocol, &client.description, found));
             }
-            let messages = activity.held + unread.unwrap_or(0);
+            let messages = subscriber.held + unread.unwrap_or(0);
             if largest.is_none_or(|(most, _)| messages > most) {
                 largest = Some((messages, client));
             }
         }
+        watch.getters.retain(|client, (activity, stall)| {
+            let activity = std::mem::take(activity);
+            if let Some(found) = stall.observe(activity, self.now_ms, after_ms) {
+                self.report.add_finding(activity.finding(
+                    subject_of(queue),
+                    protocol_name(false),
+                    client,
+                    found,
+                ));
+            }
+            stall.is_running()
+        });
         largest.map(|(messages, client)| (messages, client.clone()))
     }
+}
+
+/// Returns whether a subscriber may be a Celery worker, on a queue that does not say how long that holds its tasks.
+fn may_set_aside(subscriber: &Subscriber, queue: &QueueDefinition) -> bool {
+    subscriber.identity.kind == ClientKind::PyAmqp
+        && subscriber.consumer.is_some()
+        && queue.settings.consumer_timeout_ms.is_none()
 }
 
 /// Returns whether a queue belongs to a delayed exchange or a rule. Users know it by no queue name.
@@ -306,7 +365,7 @@ mod tests {
 
     #[test]
     fn queue_that_has_had_a_consumer_is_a_work_queue_despite_its_time_to_live() {
-        let identity = Identity { description: "worker".to_owned(), is_stomp: false };
+        let identity = Identity { description: "worker".to_owned(), kind: ClientKind::Amqp };
         let watch = Watch { last_consumer: Some(identity), ..Watch::default() };
         assert_eq!(watch.purpose(&queue("work", Some(5_000))), Purpose::Work);
     }

@@ -531,8 +531,13 @@ impl State {
 
     /// Removes a subscription. The caller must remove its holder from the store.
     pub(super) fn remove_subscriber(&mut self, holder: HolderId) -> Option<Subscriber> {
-        self.cancel(holder);
+        let had_consumer = self.cancel(holder);
         let subscriber = self.subscribers.remove(&holder)?;
+        self.watch.has_consumer_failed = !subscriber.is_new && subscriber.acknowledged_at.is_none();
+        if !had_consumer {
+            let has_returned = subscriber.settled.has_returned || subscriber.held > 0;
+            self.watch.note_getter(&subscriber.identity, Activity { has_returned, ..subscriber.settled });
+        }
         self.roster.remove_subscription(subscriber.gateway(), reactor::now());
         Some(subscriber)
     }

@@ -6,8 +6,8 @@ use golden::assert_variants;
 
 use super::{Request, Response};
 use crate::consume::protocol::{
-    Annotated, Batch, Command, Credit, Event, Identity, ProcessId, Recall, Recalled, Reply, RequestId,
-    Resume, Settled, Subscribe, SubscriptionId, Wanted,
+    Annotated, Batch, ClientKind, Command, Credit, Event, Identity, ProcessId, Recall, Recalled, Reply,
+    RequestId, Resume, Settled, Subscribe, SubscriptionId, Wanted,
 };
 use crate::host::browse::PageRequest;
 use crate::host::{ConsumerStatus, Query, QueueStatus};
@@ -153,7 +153,7 @@ fn session_commands_keep_their_format() {
         consumer: Some(consumer()),
         is_resumed: true,
         client: 1,
-        identity: Identity { description: "client".to_owned(), is_stomp: true },
+        identity: Identity { description: "client".to_owned(), kind: ClientKind::Stomp },
     };
     let annotated = Annotated { offset: 5, annotations: Bytes::from("map") };
     let resume = Resume {

@@ -17,6 +17,8 @@ use std::ops::Bound;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use broker_metadata::image::MetadataImage;
+use broker_metadata::version::UNKNOWN_FINDINGS;
 use broker_metrics::attention::describe_client;
 use broker_metrics::protocols::{ClientProtocol, ProtocolTraffic};
 use broker_metrics::queues::QueueSeries;
@@ -32,7 +34,7 @@ use self::rates::Meter;
 pub(crate) use self::report::{Request, Response, serve};
 use crate::Messaging;
 use crate::auth::Client;
-use crate::consume::protocol::Identity;
+use crate::consume::protocol::{ClientKind, Identity};
 use crate::topology::QueuePart;
 
 /// The number of variants of [`Event`].
@@ -208,15 +210,21 @@ impl Registry {
     }
 
     /// Describes a client of this shard for the hosts of its queues.
-    pub(crate) fn identify(&self, client: &Client) -> Identity {
+    pub(crate) fn identify(&self, client: &Client, image: &MetadataImage) -> Identity {
         let connections = self.connections.borrow();
         let info = client.connection.and_then(|id| connections.get(&id)).map(|found| &found.info);
         let name = info.and_then(|info| info.peer.client_id.get()).map_or("", |name| &**name);
         let address = client.user.session.address;
         let address = SocketAddr::new(address.ip().to_canonical(), address.port()).to_string();
-        let protocol = info.and_then(|info| table::find(&info.client_properties, "protocol"));
-        let is_stomp = matches!(protocol, Some(ValueView::String(text)) if String::from_utf8_lossy(text).contains("STOMP"));
-        Identity { description: describe_client(name, &client.user.name, &address), is_stomp }
+        let property = |name| info.and_then(|info| table::find(&info.client_properties, name));
+        let kind = match (property("protocol"), property("product")) {
+            (Some(ValueView::String(text)), _) if String::from_utf8_lossy(text).contains("STOMP") => {
+                ClientKind::Stomp
+            }
+            (_, Some(ValueView::String(b"py-amqp"))) if UNKNOWN_FINDINGS.is_open(image) => ClientKind::PyAmqp,
+            _ => ClientKind::Amqp,
+        };
+        Identity { description: describe_client(name, &client.user.name, &address), kind }
     }
 
     /// Makes a connection close itself with a reason for its client. Returns `false` if it is not registered.

@@ -58,6 +58,8 @@ struct Standstill {
     /// How often a consumer has arrived or has been replaced, and when that last happened.
     arrivals: u32,
     arrived_ms: i64,
+    /// When the subject was last listed as stuck or without consumers.
+    listed_ms: Option<i64>,
 }
 
 /// Appends a sample to a series. A full series first loses every second sample of its older half, so that it covers a
@@ -121,15 +123,26 @@ impl Tracker {
         } else {
             tracked.unattended_since_ms.get_or_insert(total.at_ms);
         }
-        let (symptom, since_ms) = tracked.assess(backlog, total.at_ms, after_ms)?;
+        let found = tracked.assess(backlog, total.at_ms, after_ms);
+        let (symptom, since_ms) = found.or_else(|| tracked.unresolved(backlog, total.at_ms, after_ms))?;
+        if let (Symptom::Stuck | Symptom::NoConsumers, Some(it)) = (symptom, &mut tracked.standstill) {
+            it.listed_ms = Some(total.at_ms);
+        }
         let finding =
             Finding::new(symptom, backlog.subject.clone(), &backlog.protocol, since_ms, backlog.messages);
-        let detail = if symptom == Symptom::Stuck {
-            "its consumers keep reconnecting, and finish no message"
-        } else {
-            ""
+        let detail = match symptom {
+            Symptom::Stuck => "its consumers keep reconnecting, and finish no message",
+            Symptom::Unknown => "its consumers have changed, but its oldest message is still unfinished",
+            _ => "",
         };
         Some(Finding { client: backlog.client.clone(), detail: detail.to_owned(), ..finding })
+    }
+
+    /// Records that the owner of a subject reports a stuck consumer.
+    pub fn note_stuck(&mut self, subject: &Subject, now_ms: i64) {
+        if let Some(standstill) = self.tracked.get_mut(subject).and_then(|it| it.standstill.as_mut()) {
+            standstill.listed_ms = Some(now_ms);
+        }
     }
 
     /// Ends a round. The subjects that were not observed have no backlog.
@@ -186,6 +199,7 @@ impl Tracked {
             client: client.map(str::to_owned),
             arrivals: 0,
             arrived_ms: now_ms,
+            listed_ms: None,
         });
         if standstill.client.as_deref() != client {
             standstill.client = client.map(str::to_owned);
@@ -193,6 +207,12 @@ impl Tracked {
                 (standstill.arrivals, standstill.arrived_ms) = (standstill.arrivals + 1, now_ms);
             }
         }
+    }
+
+    /// Keeps a subject listed while a new consumer has yet to show whether it makes progress or fails like the last one.
+    fn unresolved(&self, backlog: &Backlog, now_ms: i64, after_ms: i64) -> Option<(Symptom, i64)> {
+        let standstill = self.standstill.as_ref().filter(|_| !backlog.may_wait)?;
+        (now_ms - standstill.listed_ms? <= 2 * after_ms).then_some((Symptom::Unknown, standstill.since_ms))
     }
 
     fn assess(&mut self, backlog: &Backlog, now_ms: i64, after_ms: i64) -> Option<(Symptom, i64)> {
@@ -313,6 +333,30 @@ mod tests {
     fn hung_consumer_that_leaves_is_reported_without_a_gap() {
         let found = symptoms_with(|s| u32::from(s < 300), |s| (50, s));
         assert_eq!((found[59], found[60]), (None, Some(Symptom::NoConsumers)));
+    }
+
+    #[test]
+    fn restarted_consumer_is_unknown_until_it_makes_progress() {
+        let found = symptoms_with(|s| u32::from(s >= 100), |s| (if s < 150 { 50 } else { 49 }, s));
+        assert_eq!(found[19], Some(Symptom::NoConsumers));
+        assert!(found[20..30].iter().all(|it| *it == Some(Symptom::Unknown)), "{found:?}");
+        assert!(found[30..].iter().all(Option::is_none), "{found:?}");
+    }
+
+    #[test]
+    fn stuck_group_stays_listed_while_its_owner_judges_a_new_member() {
+        let (mut tracker, jobs) = (Tracker::default(), backlog("jobs", 5));
+        let round = |seconds: i64| {
+            if seconds == 60 {
+                tracker.note_stuck(&jobs.subject, seconds * 1000);
+            }
+            tracker.begin_round(seconds * 1000, 0);
+            let finding = tracker.observe(&jobs, AFTER_MS);
+            tracker.finish_round();
+            finding.map(|finding| finding.symptom)
+        };
+        let unknown = Some(Symptom::Unknown);
+        assert_eq!([0, 60, 80, 180, 185].map(round), [None, unknown, unknown, unknown, None]);
     }
 
     #[test]

@@ -89,7 +89,7 @@ impl Pulls {
             wake: (wait_ms > 0).then(|| client.context().address()),
             key: client.key().to_bits(),
         };
-        let position = (pull.offset >= 0).then(|| (queue.id(), pull.offset));
+        let position = (pull.offset >= 0).then(|| (queue.id(), pull.offset, true));
         client.peer().fetch_positions.record(
             client.key(),
             &stored_group,

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker_config::ids::{NodeId, ShardAddress, ShardId};
+use broker_metadata::version::UNKNOWN_FINDINGS;
 use broker_metrics::attention::{
     DiskForecast, DiskSample, Finding, Point, Report, ReportMessage, Subject, SubjectKind, Summary, Symptom,
     Tracker,
@@ -108,7 +109,12 @@ async fn report_node(
             ..Finding::new(Symptom::DiskFilling, subject, "", filling.since_ms, filling.full_in_seconds)
         });
     }
-    Some(merged.finish())
+    let mut report = merged.finish();
+    if !UNKNOWN_FINDINGS.is_open(&context.shard.image()) {
+        let unknown = report.findings.extract_if(.., |finding| finding.symptom == Symptom::Unknown);
+        report.omitted.findings += unknown.count() as u64;
+    }
+    Some(report)
 }
 
 /// Returns a shard's reports, the index of its disk, and its part of that disk.
@@ -156,10 +162,15 @@ async fn add_all(merged: &mut Report, report: &ReportMessage) {
 /// Records the backlogs, and adds their trends to the findings unless the owner of a subject has reported the cause.
 async fn add_trends(tracker: &RefCell<Tracker>, merged: ReportMessage, after_ms: i64) -> ReportMessage {
     let (ReportMessage { mut backlogs, findings, omitted }, now_ms) = (merged, reactor::wall_clock_ms());
-    let (mut listed, mut explained) = (Report::default(), BTreeSet::new());
+    let (mut listed, mut explained, mut unknown) = (Report::default(), BTreeSet::new(), BTreeSet::new());
     listed.add_omitted(omitted);
     for finding in findings {
-        if !matches!(finding.symptom, Symptom::DeadLetters | Symptom::DeadEnd) {
+        if finding.symptom == Symptom::Stuck {
+            tracker.borrow_mut().note_stuck(&finding.subject, now_ms);
+        }
+        if finding.symptom == Symptom::Unknown {
+            unknown.insert(finding.subject.clone());
+        } else if !matches!(finding.symptom, Symptom::DeadLetters | Symptom::DeadEnd) {
             explained.insert(finding.subject.clone());
         } else if now_ms - finding.since_ms < after_ms {
             // An application may still consume the dead letters, or declare the rest of their route.
@@ -170,7 +181,9 @@ async fn add_trends(tracker: &RefCell<Tracker>, merged: ReportMessage, after_ms:
     tracker.borrow_mut().begin_round(now_ms, omitted.messages);
     yielding::for_each(&backlogs, |backlog| {
         let trend = tracker.borrow_mut().observe(backlog, after_ms);
-        if let Some(finding) = trend.filter(|_| !explained.contains(&backlog.subject)) {
+        if let Some(finding) = trend.filter(|_| !explained.contains(&backlog.subject))
+            && !(finding.symptom == Symptom::Unknown && unknown.contains(&backlog.subject))
+        {
             listed.add_finding(finding);
         }
     })

@@ -34,6 +34,10 @@ pub(crate) struct FetchPosition {
     /// The offset of the last fetch that advanced the reader.
     previous: i64,
     latest: i64,
+    /// The offset to which the reader was last seen to seek, or else `first`.
+    pub(crate) sought: i64,
+    /// Whether the latest fetch may have returned records.
+    has_records: bool,
     active_until: Instant,
 }
 
@@ -50,12 +54,13 @@ impl FetchPositions {
         }
     }
 
-    /// Records fetches, each of which may wait for `timeout`. New partitions are charged to `client`.
+    /// Records fetches, each with its offset and whether it may have returned records. Each may wait for `timeout`. New
+    /// partitions are charged to `client`.
     pub fn record(
         &self,
         client: ClientKey,
         reader: &str,
-        fetches: impl Iterator<Item = (PartitionId, i64)>,
+        fetches: impl Iterator<Item = (PartitionId, i64, bool)>,
         timeout: Duration,
     ) {
         let mut fetches = fetches.take(FETCH_POSITIONS_MAX).peekable();
@@ -68,15 +73,15 @@ impl FetchPositions {
         }
         let Some(positions) = readers.get_mut(reader) else { return };
         let active_until = reactor::now() + timeout + FETCH_PAUSE_MAX;
-        for (id, offset) in fetches {
+        for (id, offset, has_records) in fetches {
+            let new = FetchPosition { has_records, active_until, ..FetchPosition::at(offset) };
             if let Some(known) = positions.get_mut(&id) {
                 let previous = if offset == known.latest { known.previous } else { known.latest };
-                *known = FetchPosition { first: known.first, previous, latest: offset, active_until };
+                let is_seek = offset < known.latest || (offset > known.latest && !known.has_records);
+                let sought = if is_seek { offset } else { known.sought };
+                *known = FetchPosition { first: known.first, previous, sought, ..new };
             } else if self.try_add(client) {
-                positions.insert(
-                    id,
-                    FetchPosition { first: offset, previous: offset, latest: offset, active_until },
-                );
+                positions.insert(id, new);
             }
         }
     }
@@ -97,13 +102,7 @@ impl FetchPositions {
     /// Returns the position of one of the [`Self::readers`]. If there was no room to record it, the reader is assumed to
     /// be at the end.
     pub(crate) fn get(&self, reader: &str, id: PartitionId) -> Option<FetchPosition> {
-        let (end, active_until) = (i64::MAX, Instant::default());
-        let at_end = self.is_full.get().then_some(FetchPosition {
-            first: end,
-            previous: end,
-            latest: end,
-            active_until,
-        });
+        let at_end = self.is_full.get().then(|| FetchPosition::at(i64::MAX));
         let known = self.readers.borrow().get(reader)?.get(&id).copied();
         // A fetch of more partitions than the limit does not refresh all of them.
         known.filter(|it| at_end.is_none() || it.is_active()).or(at_end)
@@ -130,6 +129,12 @@ impl FetchPositions {
 }
 
 impl FetchPosition {
+    /// Returns the position of an inactive reader that has not moved.
+    fn at(first: i64) -> Self {
+        let active_until = Instant::default();
+        Self { first, previous: first, latest: first, sought: first, has_records: false, active_until }
+    }
+
     /// Returns whether the reader is still fetching.
     pub(crate) fn is_active(self) -> bool {
         reactor::now() < self.active_until
@@ -169,7 +174,7 @@ mod tests {
             positions.record(
                 CLIENT,
                 "app",
-                [5, 10, 20, 20].map(|offset| (id(0), offset)).into_iter(),
+                [5, 10, 20, 20].map(|offset| (id(0), offset, true)).into_iter(),
                 Duration::ZERO,
             );
             let position = positions.get("app", id(0)).unwrap();
@@ -181,10 +186,24 @@ mod tests {
     }
 
     #[test]
+    fn offset_that_moves_without_records_or_backwards_is_a_seek() {
+        let run = || async {
+            let positions = FetchPositions::new(MemoryPool::new(8 << 20));
+            let fetch = |(offset, has_records)| {
+                positions.record(CLIENT, "app", [(id(0), offset, has_records)].into_iter(), Duration::ZERO);
+                positions.get("app", id(0)).unwrap().sought
+            };
+            let fetches = [(5, true), (10, false), (20, false), (20, true), (30, true), (2, true)];
+            assert_eq!(fetches.map(fetch), [5, 5, 20, 20, 20, 2]);
+        };
+        reactor::Builder::new("test").run(run).unwrap();
+    }
+
+    #[test]
     fn partitions_beyond_the_limit_have_no_lag() {
         let run = || async {
             let positions = FetchPositions::new(MemoryPool::new(8 << 20));
-            positions.record(CLIENT, "app", (0..5_000).map(|index| (id(index), 7)), Duration::ZERO);
+            positions.record(CLIENT, "app", (0..5_000).map(|index| (id(index), 7, true)), Duration::ZERO);
             let first = |index| positions.get("app", id(index)).unwrap().first;
             assert_eq!((positions.count.get(), first(0), first(4_999)), (FETCH_POSITIONS_MAX, 7, i64::MAX));
         };
@@ -197,7 +216,7 @@ mod tests {
             let memory = MemoryPool::new(100 * FETCH_POSITION_BYTES);
             let connect = || {
                 let positions = FetchPositions::new(memory.clone());
-                positions.record(CLIENT, "app", (0..100).map(|index| (id(index), 7)), Duration::ZERO);
+                positions.record(CLIENT, "app", (0..100).map(|index| (id(index), 7, true)), Duration::ZERO);
                 positions
             };
             let (first, second) = (connect(), connect());

@@ -214,6 +214,7 @@ fn reports_keep_their_format() {
         DeadLetters,
         Symptom::DeadEnd,
         Symptom::CommitWaiting,
+        Symptom::Unknown,
     ];
     assert_variants!("symptom", symptoms);
 }

@@ -61,6 +61,13 @@ class Mqtt(MqttCase):
         subscriber = self.mqtt(name := unique("device")).subscribe(topic := unique(), 1)
         self.publish(self.mqtt(unique()), topic, 2)
         messages = [subscriber.receive() for _ in range(2)]
+        unread = self.mqtt(deaf := unique("deaf")).subscribe(deaf, 0)
+        publisher = self.mqtt(unique())
+        # This is more than the socket buffers hold.
+        for _ in range(192):
+            publisher.publish(deaf, bytes(64 << 10))
+        self.assertIn("stopped reading", self.await_entry("stuck", deaf)["detail"])
+        unread.close()
         entry = self.await_entry("stuck", name)
         self.assertEqual((entry["kind"], entry["protocol"], entry["count"]), ("mqtt-session", "mqtt", 2))
         self.assertIn(name, entry["client"])
@@ -73,6 +80,7 @@ class Mqtt(MqttCase):
         for message in messages:
             acknowledge(subscriber, message)
         self.await_no_entry(name)
+        self.await_no_entry(deaf)
 
     def test_slow_subscriber_falls_behind_but_prompt_and_offline_ones_do_not(self):
         topic, publisher = unique(), self.mqtt(unique())

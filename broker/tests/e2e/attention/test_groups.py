@@ -147,11 +147,16 @@ class Kafka(GroupCase):
         )
         self.assertEqual([(it["messages"], it["consumers"]) for it in backlogs], [(8, 0)])
 
-    def test_healthy_consumers_have_no_entry(self):
+    def test_healthy_consumers_have_no_entry_or_an_unknown_one(self):
         self.produce(10, timestamp=1_000 * int(time.time() - 86_400))
         latest, reader, committed = unique("latest"), unique("reader"), unique("committed")
         self.keep_polling(self.consumer(latest, settings={"auto.offset.reset": "latest", "enable.auto.commit": True}))
         self.keep_polling(self.consumer(reader))
+        # These look exactly like librdkafka consumers whose applications hang.
+        self.cluster.cli("group", "reset", seeker := unique("seeker"), "--force", "--topic", self.topic, "--to", 1, "--yes")
+        at_end = lambda consumer, assigned: consumer.assign([TopicPartition(it.topic, it.partition, 10) for it in assigned])
+        (seeking := self.consumer(seeker)).subscribe([self.topic], on_assign=at_end)
+        self.keep_polling(seeking)
 
         # Partition 0 ends with an aborted record and two markers, and partition 1 with an open transaction.
         topic = self.create_topic(partitions=2)
@@ -173,13 +178,16 @@ class Kafka(GroupCase):
         for group, lags in {latest: [0, 0], reader: [0, 0], committed: [0, 1]}.items():
             is_settled = lambda: [row["lag"] for row in self.describe(group)["partitions"]] == lags
             self.eventually(is_settled, f"the lags {lags} of {group}", tolerate=AssertionError)
-        for group in (latest, reader, committed):
+        for group in (latest, committed):
             self.await_no_entry(group)
         deadline = time.monotonic() + QUIET_SECONDS
         while time.monotonic() < deadline:
             entries = self.cluster.json("status")["attention"]
-            self.assertEqual([it for it in entries if it["name"] in (latest, reader, committed, self.group)], [])
+            self.assertEqual([it for it in entries if it["name"] in (latest, committed, self.group)], [])
             time.sleep(1)
+        for group, count, detail in (reader, 20, "has never committed"), (seeker, 18, "has moved to 10"):
+            self.assertIn(detail, self.await_entry("unknown", group)["detail"])
+            self.assertEqual([(it["symptom"], it["count"]) for it in self.entries(group)], [("unknown", count)])
 
     def test_member_that_keeps_leaving_is_named(self):
         # The members subscribe to an empty topic, and learn of a rebalance at their next heartbeat.
@@ -212,11 +220,18 @@ class Kafka(GroupCase):
         self.keep_polling(busy)
         self.await_no_entry(self.group)
 
-    def test_new_records_in_a_dead_letter_topic_are_reported(self):
+    def test_records_in_a_dead_letter_topic_are_reported_until_a_group_consumes_them(self):
         self.produce(3, topic := self.create_topic(f"{self.topic}.DLT"), (0,))
         entry = self.await_entry("dead-letters", topic)
         self.assertEqual((entry["kind"], entry["count"]), ("topic", 3))
         self.assertEqual(self.cluster.cli(*entry["command"].split()[1:]), "order\n" * 3)
+        # The records soon stop counting as new.
+        self.cluster.cli("config", "set", "attention.after.ms=1000")
+        self.addCleanup(self.cluster.cli, "config", "set", f"attention.after.ms={AFTER_SECONDS * 1000}")
+        self.cluster.cli("consume", topic, "--group", self.group, "--from", "beginning", "-n", 1)
+        self.eventually(lambda: [it["count"] for it in self.entries(topic)] == [2])
+        self.cluster.cli("consume", topic, "--group", self.group, "-n", 2)
+        self.await_no_entry(topic)
 
 
 class RocketMq(GroupCase):

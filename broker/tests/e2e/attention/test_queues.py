@@ -12,6 +12,7 @@ import pika
 
 from testkit import amqp10, raw_stomp, remoting
 from testkit.environment import BINARY
+from testkit.offline_subscribers import JmsSubscription, StompSubscription
 
 from cases import AFTER_SECONDS, AttentionCase
 
@@ -63,9 +64,9 @@ class QueueSymptoms(AttentionCase):
         (thread := threading.Thread(target=run, daemon=True)).start()
         self.addCleanup(lambda: (stop.set(), thread.join(30), self.assertEqual(errors, [])))
 
-    def consume(self, queue, on_message=None, name="worker", prefetch=2, **options):
+    def consume(self, queue, on_message=None, name="worker", prefetch=2, product="Pika", **options):
         """Starts a pika consumer. Without `on_message`, it never reads its socket."""
-        channel = self.channel(client_properties={"connection_name": name})
+        channel = self.channel(client_properties={"connection_name": name, "product": product})
         channel.basic_qos(prefetch_count=prefetch)
         channel.basic_consume(queue, on_message or ignore, **options)
         if on_message:
@@ -126,6 +127,10 @@ class QueueSymptoms(AttentionCase):
         self.subscribe(stomp).receive()
         self.channel(client_properties={"connection_name": "getter"}).basic_get(fetched)
         self.consume(classic, acknowledge, name="healthy")
+        # A Celery worker has room for more tasks while it holds one with a countdown.
+        countdown, blocked = self.queue(1), self.queue(9)
+        for queue in countdown, blocked:
+            self.consume(queue, name="celery", product="py-amqp")
 
         origin = f"(user {self.cluster.user}, 127.0.0.1:"
         self.assert_entry("stuck", classic, "amqp", f"hung {origin}", kind="queue", vhost="/", count=2)
@@ -136,6 +141,9 @@ class QueueSymptoms(AttentionCase):
         self.assert_entry("stuck", jms, "amqp", f"jms-worker {origin}")
         self.assert_entry("stuck", stomp, "stomp", f"stomp-worker {origin}")
         self.assert_entry("stuck", fetched, "amqp", f"getter {origin}", count=1)
+        self.assert_entry("stuck", blocked, "amqp", "celery", count=9)
+        self.assert_entry("unknown", countdown, "amqp", "celery", count=1)
+        self.assertEqual(len(self.entries(countdown)), 1)
 
         consumers = {it["client"]: it for it in self.cluster.json("amqp", "consumer", "list") if it["queue"] == classic}
         self.assertEqual(consumers["hung"]["unacked"], 2)
@@ -154,8 +162,11 @@ class QueueSymptoms(AttentionCase):
         self.consume(queue, lambda channel, method, *_: channel.basic_nack(method.delivery_tag), name="looping")
         group = self.share_group(topic := self.topic(1), "--delivery-limit", 1000, "--backoff", "200ms")
         self.share_consumer(group, topic, "--ack", "release")
+        polled, getter = self.queue(1), self.channel(client_properties={"connection_name": "getter"})
+        self.repeat(lambda: (method := getter.basic_get(polled)[0]) and getter.basic_nack(method.delivery_tag))
 
         self.assertIn("returns", self.assert_entry("stuck", queue, "amqp", "looping", count=1)["detail"])
+        self.assertIn("returns", self.assert_entry("stuck", polled, "amqp", "getter", count=1)["detail"])
         self.assertIn("returns", self.assert_entry("stuck", group, "kafka", "127.0.0.1", kind="share-group")["detail"])
 
     def test_consumer_in_a_crash_loop_is_stuck_but_one_with_a_long_timeout_is_not(self):
@@ -201,9 +212,18 @@ class QueueSymptoms(AttentionCase):
                 acknowledging.ack(proxied, held.pop(0))
 
         self.repeat(consume_like_a_proxy, 0.3)
+        renewed, renewing = self.unique("renewed"), self.rocketmq()
+        [message] = self.eventually(lambda: renewing.pop(renewed, topic, maxMsgNums=1).popped)
+
+        def renew() -> None:
+            response = renewing.ack(renewed, message, remoting.CHANGE_INVISIBLE_TIME, invisibleTime=60_000)
+            message.handle = response.ok().handle(message)
+
+        self.repeat(renew, 0.5)
         address = f"127.0.0.1:{failing.socket.getsockname()[1]}"
         self.assert_entry("stuck", expiring, "rocketmq", address, kind="group")
         self.assertNotIn("stuck", [entry["symptom"] for entry in self.entries(proxied)])
+        self.assert_entry("unknown", renewed, "rocketmq", f":{renewing.socket.getsockname()[1]}", count=1)
 
     def test_backlog_without_consumers_is_reported_with_all_partitions(self):
         queue, jms, group = self.queue(3), self.queue(3, JMS), self.share_group(self.topic(12, partitions=3))
@@ -294,10 +314,14 @@ class QueueSymptoms(AttentionCase):
 
         names = {idle, selected, steady, batched, single, source, retry, retried, delaying, unread_stream}
         names |= {backing_off, finished}
+        for kind in JmsSubscription, StompSubscription:
+            self.addCleanup((offline := kind(self.cluster, topic := self.unique("offline"))).delete)
+            self.publisher.basic_publish("amq.topic", topic, b"m")
+            names.add(offline.queue)
         deadline = time.monotonic() + QUIET_SECONDS
         while time.monotonic() < deadline:
             found = [it for it in self.cluster.json("status")["attention"] if it["name"] in names]
             # On a busy machine, some messages have waited for their consumers to start.
-            self.assertEqual([it for it in found if it["symptom"] != "no-consumers"], [])
+            self.assertEqual([it for it in found if it["symptom"] not in ("no-consumers", "unknown")], [])
             time.sleep(0.5)
         self.assertEqual(found, [])

@@ -185,6 +185,7 @@ fn summarize(symptom: Symptom, kind: SubjectKind, count: u64) -> String {
         Symptom::DeadLetters => counted("new dead letter"),
         Symptom::DeadEnd => "its dead-letter route leads nowhere".to_owned(),
         Symptom::CommitWaiting => format!("holds up {}", counted("committed transaction")),
+        Symptom::Unknown => format!("unknown whether a consumer is stuck with {}", counted("message")),
     }
 }
 

@@ -49,6 +49,8 @@ pub(super) struct Fetcher {
     pub(super) client_id: String,
     pub(super) user: String,
     pub(super) host: String,
+    /// The offset from which it has received every record, while it keeps fetching.
+    pub(super) received_from: Option<i64>,
 }
 
 impl Query {
@@ -83,6 +85,7 @@ impl Query {
             client_id: peer.client_id.get().map_or("", |id| id).to_owned(),
             user: session.principal.user().unwrap_or_default().to_owned(),
             host: address.to_string(),
+            received_from: position.is_active().then_some(position.sought),
         })
     }
 }

@@ -91,6 +91,7 @@ impl<'a> Measurer<'a> {
                 } else {
                     partition.previous.is_some_and(|it| it.is_start)
                 };
+                partition.received_from = fetcher.as_ref().and_then(|fetcher| fetcher.received_from);
                 partition.fetched = fetcher.map(|fetcher| fetcher.offset).or(remembered);
             }
             reactor::yield_if_needed().await;

@@ -13,7 +13,7 @@ use broker_metrics::protocols::ClientProtocol;
 
 use super::fetchers::{self, Query};
 use super::snapshot::{Group, OffsetOwner};
-use super::watch::{self, Churn};
+use super::watch::{self, Churn, Uncommitted};
 use crate::context::Context;
 use crate::monitor::dead_letters;
 use crate::yielding;
@@ -23,6 +23,8 @@ struct Stuck {
     finding: Finding,
     member: Option<ClientName>,
     query: Option<Query>,
+    /// The offset of the record at which it stays.
+    offset: i64,
 }
 
 /// Adds the backlogs and the findings of `groups`, and updates their summaries.
@@ -38,13 +40,25 @@ pub(super) async fn add(context: &Rc<Context>, groups: &mut [Group], report: &mu
         for finding in findings.into_iter().flatten() {
             report.add_finding(finding);
         }
-        stuck.extend(stuck_consumers(group, after_ms).await);
+        let (members, unknown) =
+            (stuck_consumers(group, after_ms).await, uncommitted(group, now_ms, after_ms).await);
+        if let Some(finding) = unknown.filter(|_| members.is_empty()) {
+            report.add_finding(finding);
+        }
+        stuck.extend(members);
         reactor::yield_if_needed().await;
     }
     let queries: Vec<_> = stuck.iter().filter_map(|it| it.query.clone()).collect();
     let mut found = fetchers::find(context, &queries).await.0.into_iter();
-    yielding::for_each(stuck, |Stuck { finding, member, query }| {
-        let client = match (member, query.and_then(|_| found.next()?)) {
+    yielding::for_each(stuck, |Stuck { mut finding, member, query, offset }| {
+        let fetcher = query.and_then(|_| found.next()?);
+        // The consumer has skipped the record, or has received it on an earlier connection.
+        if let Some(from) = fetcher.as_ref().and_then(|it| it.received_from).filter(|from| *from > offset) {
+            finding.symptom = Symptom::Unknown;
+            finding.detail =
+                format!("{}, but the consumer has moved to {from} without a commit", finding.detail);
+        }
+        let client = match (member, fetcher) {
             (Some(member), fetcher) => {
                 // A RocketMQ pull names its group, so that its connection is certain.
                 let is_rocketmq = finding.protocol == ClientProtocol::RocketMq.name();
@@ -129,6 +143,7 @@ async fn stuck_consumers(group: &Group, after_ms: i64) -> Vec<Stuck> {
                 .or((members.len() == 1).then_some(0))
                 .map(|it| members[it].client.clone()),
             query: Query::new(group, partition),
+            offset: watch.next,
         };
         let key = partition.member.ok_or(slot);
         if let Some(mut other) = stuck.remove(&key) {
@@ -141,6 +156,34 @@ async fn stuck_consumers(group: &Group, after_ms: i64) -> Vec<Stuck> {
     })
     .await;
     stuck.into_values().collect()
+}
+
+/// Reports a group that fetches and has never committed. librdkafka keeps fetching while its application hangs.
+async fn uncommitted(group: &mut Group, now_ms: i64, after_ms: i64) -> Option<Finding> {
+    // The record outlasts a member, which may be in a crash loop.
+    let previous = group.summary.uncommitted.take().filter(|it| now_ms - it.seen_ms <= after_ms);
+    if group.commits() || group.owner != OffsetOwner::Consumers {
+        return None;
+    }
+    let mut count = 0;
+    yielding::for_each(group.partitions.values(), |it| {
+        count += it.fetched.zip(it.received_from).map_or(0, |(end, start)| (end - start).max(0) as u64);
+    })
+    .await;
+    // A new connection continues after the records that the previous one has received.
+    let is_fetching = !group.membership.members.is_empty() && (count > 0 || previous.is_some());
+    let current = is_fetching.then(|| Uncommitted {
+        since_ms: previous.map_or(now_ms, |it| it.since_ms),
+        seen_ms: now_ms,
+        count: previous.map_or(count, |it| it.count.max(count)),
+    });
+    group.summary.uncommitted = current.or(previous);
+    let lasting = group.summary.uncommitted.filter(|it| it.seen_ms - it.since_ms >= after_ms)?;
+    Some(Finding {
+        client: group.summary.client.clone(),
+        detail: "it fetches but has never committed, so its lag omits what it has fetched".to_owned(),
+        ..finding(group, Symptom::Unknown, lasting.since_ms, lasting.count)
+    })
 }
 
 fn rebalancing(group: &mut Group, now_ms: i64, after_ms: i64) -> Option<Finding> {

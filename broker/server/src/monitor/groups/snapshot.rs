@@ -68,6 +68,8 @@ pub(super) struct Partition {
     pub(super) is_subscribed: bool,
     /// The offset at which a consumer has been seen to fetch. It is needed only without a committed offset.
     pub(super) fetched: Option<i64>,
+    /// See [`Fetcher::received_from`](super::fetchers::Fetcher::received_from). It is set together with `fetched`.
+    pub(super) received_from: Option<i64>,
     /// See [`PartitionWatch::is_start`].
     pub(super) is_start: bool,
     pub(super) previous: Option<PartitionWatch>,
@@ -265,6 +267,7 @@ impl Group {
             member: None,
             is_subscribed: false,
             fetched: None,
+            received_from: None,
             is_start: false,
             previous: watch.partitions.get(&id).copied(),
             current: None,

@@ -36,6 +36,16 @@ pub(super) struct GroupSummary {
     pub(super) last_commit_ms: Option<i64>,
     /// The number of passes that have seen a new commit since the group last had no recent one.
     pub(super) commit_count: u8,
+    pub(super) uncommitted: Option<Uncommitted>,
+}
+
+/// The records that the members of a group have fetched, although it has never committed an offset.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Uncommitted {
+    pub(super) since_ms: i64,
+    /// When a member was last seen with such records.
+    pub(super) seen_ms: i64,
+    pub(super) count: u64,
 }
 
 /// The latest measurement of a group in one partition.

@@ -23,6 +23,7 @@ pub(crate) async fn publish_reports(mqtt: Rc<Mqtt>) {
         for coordinator in mqtt.coordinators.all() {
             coordinator.report(&mut report, context.attention_after_ms()).await;
         }
+        mqtt.gateway.readers.report(&mut report, context.attention_after_ms()).await;
         report_rules(&mqtt, &mut report, &mut stalled).await;
         context.monitor.attention.publish("mqtt", report);
         pause(started_at).await;

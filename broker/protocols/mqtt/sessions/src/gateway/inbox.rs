@@ -97,6 +97,7 @@ pub(crate) struct Inbox {
     writing_bytes: usize,
     /// Whether the inbox held large deliveries at the last check, and none has been written since.
     pub(super) is_suspected: bool,
+    pub(super) reading: Reading,
     in_flight: BTreeMap<u16, (Sequence, Stage)>,
     /// One past the highest sequence number that the coordinator has sent to this connection.
     end: Sequence,
@@ -104,6 +105,16 @@ pub(crate) struct Inbox {
     pub(crate) sent_below: Sequence,
     /// The memory of the entries in `deliveries` and `held`, without their publications.
     memory: Charge,
+}
+
+/// What the search for clients that have stopped reading knows about an inbox.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reading {
+    /// The inbox was empty at the last search, and is not visited by the next one.
+    Unwatched,
+    Progressed,
+    /// Nothing has been written since the last search.
+    Stopped,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -172,6 +183,7 @@ impl Inbox {
             bytes: 0,
             writing_bytes: 0,
             is_suspected: false,
+            reading: Reading::Unwatched,
             in_flight: BTreeMap::new(),
             end: Sequence::default(),
             sent_below: Sequence::default(),
@@ -181,6 +193,10 @@ impl Inbox {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.responses.is_empty() && self.deliveries.is_empty()
+    }
+
+    pub(super) fn has_deliveries(&self) -> bool {
+        !self.deliveries.is_empty()
     }
 
     pub(crate) fn has_in_flight(&self) -> bool {
@@ -207,6 +223,22 @@ impl Inbox {
     pub(super) fn check_stalled(&mut self) -> bool {
         let is_large = self.bytes + self.writing_bytes > SMALL_MESSAGE_BYTES_MAX;
         std::mem::replace(&mut self.is_suspected, is_large) && is_large
+    }
+
+    /// Records that the connection has written a delivery, or a part of one.
+    pub(super) fn note_progress(&mut self) {
+        self.is_suspected = false;
+        if self.reading == Reading::Stopped {
+            self.reading = Reading::Progressed;
+        }
+    }
+
+    /// Returns the number of unsent deliveries at QoS 0.
+    pub(super) fn unsent_at_qos_0(&self) -> usize {
+        self.deliveries
+            .iter()
+            .filter(|it| matches!(it, Event::Message(it) if it.qos == Qos::AtMostOnce))
+            .count()
     }
 
     pub(crate) fn respond(&mut self, response: Event) -> Admission {
@@ -257,7 +289,8 @@ impl Inbox {
         self.charge_entries();
         let (packet_id, next_stage) = match &event {
             Event::Message(delivery) => {
-                (self.writing_bytes, self.is_suspected) = (delivery.shared.memory.bytes(), false);
+                self.note_progress();
+                self.writing_bytes = delivery.shared.memory.bytes();
                 self.bytes -= self.writing_bytes;
                 (delivery.packet_id, Stage::Published(delivery.qos))
             }

@@ -11,6 +11,7 @@
 //! | `sharing` | keeps one copy of a large message for all connections |
 //! | `blocking` | makes publishers wait while a coordinator has no room |
 //! | `earlier_wills` | keeps a client from overtaking its own wills |
+//! | `readers` | finds the subscribers at QoS 0 that have stopped reading |
 //! | `admin` | lists and deletes sessions |
 
 mod admin;
@@ -22,6 +23,7 @@ mod handover;
 pub(crate) mod inbox;
 mod pipeline;
 mod publishing;
+mod readers;
 pub(crate) mod routing;
 mod session;
 mod sharing;
@@ -64,6 +66,7 @@ pub(crate) struct ShardState {
     flows: Flows<Unassigned>,
     /// The total of all [`ParkedCharge`]s.
     parked_bytes: Cell<usize>,
+    pub(crate) readers: readers::Readers,
     pub(crate) retained_reads: Semaphore,
     pub(crate) large_messages: sharing::LargeMessages,
 }
@@ -77,6 +80,7 @@ impl Default for ShardState {
             blocks: blocking::Blocks::default(),
             flows: Flows::new(),
             parked_bytes: Cell::new(0),
+            readers: readers::Readers::default(),
             retained_reads: Semaphore::new(RETAINED_READS_MAX),
             large_messages: sharing::LargeMessages::default(),
         }

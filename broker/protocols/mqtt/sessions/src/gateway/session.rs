@@ -16,7 +16,7 @@ use reactor::sync::Notify;
 
 use super::channel::{Channel, Waiter};
 use super::earlier_wills::EarlierWills;
-use super::inbox::{Admission, Delivery, Event, Inbox, SharedPublication};
+use super::inbox::{Admission, Delivery, Event, Inbox, Reading, SharedPublication};
 use super::pipeline::Pipeline;
 use super::publishing::FailedTarget;
 use crate::limits::{
@@ -42,10 +42,12 @@ pub struct Session {
 
 /// The part of a [`Session`] that its channel and its unfinished publications refer to.
 pub(super) struct Connection {
+    this: Weak<Self>,
     pub(super) mqtt: Rc<Mqtt>,
     pub(super) channel: Rc<Channel>,
     pub(super) id: ConnectionId,
     pub(super) key: Arc<SessionKey>,
+    pub(super) client: Weak<Client>,
     /// See [`Self::current_stamp`]. It is `None` until the coordinator has accepted the connection.
     pub(super) stamp: RefCell<Option<Arc<Stamp>>>,
     pub(super) earlier_wills: RefCell<Option<Box<EarlierWills>>>,
@@ -287,7 +289,7 @@ impl Session {
 
     /// Reports that the client is still reading a long payload, so that it is not closed as stalled.
     pub fn note_progress(&self) {
-        self.connection.inbox.borrow_mut().is_suspected = false;
+        self.connection.inbox.borrow_mut().note_progress();
     }
 
     fn pop_event(&self) -> Option<Event> {
@@ -344,10 +346,12 @@ impl Session {
         let channel = mqtt.channel(partition_for(&key.vhost, &key.client_id, mqtt.partition_count()));
         let empty_charge = |budget| mqtt.messaging.pool(budget).empty_charge(&client.owner);
         let connection = Rc::new_cyclic(|connection| Connection {
+            this: Weak::clone(connection),
             mqtt: Rc::clone(mqtt),
             channel: Rc::clone(channel),
             id: channel.register(Weak::clone(connection)),
             key: Arc::clone(key),
+            client: Rc::downgrade(client),
             stamp: RefCell::new(None),
             earlier_wills: RefCell::new(None),
             inbox: RefCell::new(Inbox::new(receive_maximum, empty_charge(Budget::MqttInboxes))),
@@ -417,6 +421,10 @@ impl Connection {
         let (was_empty, admission) = (inbox.is_empty(), add(&mut inbox));
         if was_empty && !inbox.is_empty() {
             self.has_events.notify_all();
+        }
+        if inbox.reading == Reading::Unwatched && inbox.has_deliveries() {
+            inbox.reading = Reading::Progressed;
+            self.mqtt.gateway.readers.watch(Weak::clone(&self.this));
         }
         match admission {
             Admission::Accepted => {}
