@@ -41,6 +41,10 @@ pub(crate) const BLOCKING_CALLS_MAX: usize = 1_024;
 
 /// How long the source may hold a fetch that has no records, in milliseconds.
 pub(crate) const FETCH_WAIT_MS: i32 = 500;
+/// The same for each partition of an idle fetcher, whose fetches cost as much without records as with them.
+pub(crate) const IDLE_WAIT_MS_PER_PARTITION: i32 = 5;
+/// The longest wait of an idle fetcher. A partition that changes its leader may wait this long to join it.
+pub(crate) const IDLE_WAIT_MS_MAX: i32 = 2_000;
 /// The time limit for opening a TCP connection.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time after which a silent broker counts as failed.

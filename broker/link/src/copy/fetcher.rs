@@ -13,7 +13,9 @@ use wire::kafka::{Str, Uuid};
 use super::copier::Copier;
 use super::cursor::{Cursor, Interruption, Scanned};
 use crate::error::{LinkError, check};
-use crate::limits::{FETCH_WAIT_MS, FETCHED_BYTES_MAX, SMALL_RESPONSE_BYTES_MAX};
+use crate::limits::{
+    FETCH_WAIT_MS, FETCHED_BYTES_MAX, IDLE_WAIT_MS_MAX, IDLE_WAIT_MS_PER_PARTITION, SMALL_RESPONSE_BYTES_MAX,
+};
 use crate::source::{Boundary, Connection, PartitionKey, list_offsets};
 
 /// The first version of `Fetch` with which the source detects truncation (KIP-595).
@@ -26,11 +28,19 @@ struct Fetcher<'a> {
     address: &'a str,
     cursors: BTreeMap<PartitionKey, Cursor>,
     names: BTreeMap<Uuid, Str>,
+    /// Whether the last response had no records, and no partition has joined since.
+    is_idle: bool,
 }
 
 /// Fetches until the connection fails or no partition is left, and then returns all partitions to the router.
 pub(super) async fn run(copier: &Copier, address: String) {
-    let mut fetcher = Fetcher { copier, address: &address, cursors: BTreeMap::new(), names: BTreeMap::new() };
+    let mut fetcher = Fetcher {
+        copier,
+        address: &address,
+        cursors: BTreeMap::new(),
+        names: BTreeMap::new(),
+        is_idle: false,
+    };
     let result = Box::pin(fetcher.fetch()).await;
     let waiting = copier.routed.borrow_mut().remove(&address).unwrap_or_default();
     let reason = result.err().map_or_else(|| "reconnecting".to_owned(), |error| error.to_string());
@@ -58,6 +68,7 @@ impl Fetcher<'_> {
             let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
             let record_bytes: usize = partitions.map(|partition| partition.records.len()).sum();
             self.copier.metrics.fetched_bytes.add(record_bytes as u64);
+            self.is_idle = record_bytes == 0;
             // A source that throttles the link does not read its next request for that long (KIP-219).
             let mut pause = Duration::from_millis(response.throttle_time_ms.max(0) as u64);
             if let Some(bucket) = throttle {
@@ -108,8 +119,14 @@ impl Fetcher<'_> {
                     partitions: run.iter().map(partition).collect(),
                 }
             });
+        let may_wait = self.is_idle && self.copier.unrouted.borrow().is_empty();
+        let idle_wait_ms = (cursors.len() as i32).saturating_mul(IDLE_WAIT_MS_PER_PARTITION);
         let request = FetchRequest {
-            max_wait_ms: FETCH_WAIT_MS,
+            max_wait_ms: if may_wait {
+                idle_wait_ms.clamp(FETCH_WAIT_MS, IDLE_WAIT_MS_MAX)
+            } else {
+                FETCH_WAIT_MS
+            },
             min_bytes: 1,
             max_bytes,
             isolation_level: 1,
@@ -135,6 +152,7 @@ impl Fetcher<'_> {
         if keys.is_empty() {
             return Ok(());
         }
+        self.is_idle = false;
         let starts = list_offsets(connection, &keys, Boundary::LogStart).await?;
         let ends = list_offsets(connection, &keys, Boundary::HighWatermark).await?;
         for ((key, start), end) in keys.iter().zip(starts).zip(ends) {

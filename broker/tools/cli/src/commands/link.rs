@@ -146,8 +146,8 @@ fn print(link: &Link) -> Result<(), CliError> {
     output::print(&json, |json| {
         output::sections([
             output::fields(json, &keys),
-            output::table(&to_json(&link.topics), &["topic", "state", "partitions", "lag"]),
-            output::table(&to_json(&link.groups), &["group", "state"]),
+            output::table(&json["topics"], &["topic", "state", "partitions", "lag"]),
+            output::table(&json["groups"], &["group", "state"]),
             of_topics.chain(of_groups).map(|line| output::sanitize(&line) + "\n").collect(),
         ])
     })

@@ -31,6 +31,9 @@ use crate::handlers::response::Response;
 use crate::handlers::{Context, IncomingRequest, RequestError, yielding};
 use crate::limits;
 
+/// The number of requested keys up to which the description of a topic is kept for the next one.
+const CACHED_KEYS_MAX: usize = 256;
+
 /// Handles a `DescribeConfigs` request.
 pub async fn handle(
     context: &Rc<Context>,
@@ -118,8 +121,8 @@ pub struct ConfigDescriber {
     last_topic: Option<(TopicInputs, Vec<DescribeConfigsResourceResult>)>,
 }
 
-/// What the description of a topic depends on: its overrides and its derived `min.insync.replicas`.
-type TopicInputs = (Arc<Overrides>, Option<i32>);
+/// What the description of a topic depends on: its overrides, its derived `min.insync.replicas` and the requested keys.
+type TopicInputs = (Arc<Overrides>, Option<i32>, Vec<Str>);
 
 /// The result of the first pass over all resources.
 struct Measured {
@@ -160,18 +163,16 @@ impl ConfigDescriber {
         image: &MetadataImage,
         resource: &DescribeConfigsResource,
     ) -> (Bytes, i16) {
-        let settings = self.settings(image, resource).await;
+        let mut inputs = None;
+        let settings = self.settings(image, resource, &mut inputs).await;
         let (mut bytes, mut code, configs) = self.encode(resource, settings);
         if bytes.len() > self.remaining_bytes {
             let text = "The response would be too large. Request the configs of fewer resources at a time.";
             (bytes, code, _) = self.encode(resource, Err((ErrorCode::PolicyViolation, text.to_owned())));
         }
         self.remaining_bytes = self.remaining_bytes.saturating_sub(bytes.len());
-        // Cache the result only if it holds all settings of a topic.
-        if let Some((_, last_topic)) =
-            self.last_topic.as_mut().filter(|(_, last_topic)| last_topic.is_empty())
-        {
-            *last_topic = configs;
+        if let Some(inputs) = inputs {
+            self.last_topic = Some((inputs, configs));
         }
         (bytes, code)
     }
@@ -197,10 +198,12 @@ impl ConfigDescriber {
         (w.finish().into_contiguous(), result.error_code, result.configs)
     }
 
+    /// Returns the requested settings of a resource. Sets `inputs` if the caller may cache them.
     async fn settings(
         &mut self,
         image: &MetadataImage,
         resource: &DescribeConfigsResource,
+        inputs: &mut Option<TopicInputs>,
     ) -> Result<Vec<DescribeConfigsResourceResult>, ResourceError> {
         let keys = resource.configuration_keys.as_deref().unwrap_or_default();
         let name = resource.resource_name.as_str();
@@ -211,11 +214,13 @@ impl ConfigDescriber {
         let entries = match kind {
             Some(ResourceType::Topic) => {
                 let topic = find_topic(image.view_for(&self.session), name)?;
-                let (overrides, min_isr) = (Arc::clone(&topic.overrides), image.derived_min_isr_of(topic));
-                if keys.is_empty() {
-                    return Ok(self.all_topic_configs(image, (overrides, min_isr)));
+                let min_isr = image.derived_min_isr_of(topic);
+                *inputs = (keys.len() <= CACHED_KEYS_MAX)
+                    .then(|| (Arc::clone(&topic.overrides), min_isr, keys.to_vec()));
+                if let Some((_, configs)) = self.last_topic.take_if(|last| inputs.as_ref() == Some(&last.0)) {
+                    return Ok(configs);
                 }
-                describe::topic(image, &overrides, min_isr)
+                describe::topic(image, &topic.overrides, min_isr)
             }
             Some(ResourceType::Broker) => self.broker(image, name)?,
             Some(ResourceType::BrokerLogger) if name.is_empty() => {
@@ -237,21 +242,6 @@ impl ConfigDescriber {
             }
         };
         Ok(filter_by_name(entries, keys).await.into_iter().map(|entry| self.to_result(entry)).collect())
-    }
-
-    fn all_topic_configs(
-        &mut self,
-        image: &MetadataImage,
-        inputs: TopicInputs,
-    ) -> Vec<DescribeConfigsResourceResult> {
-        if let Some((cached_inputs, last_topic)) = &mut self.last_topic
-            && *cached_inputs == inputs
-        {
-            return std::mem::take(last_topic);
-        }
-        let entries = describe::topic(image, &inputs.0, inputs.1);
-        self.last_topic = Some((inputs, Vec::new()));
-        entries.into_iter().map(|entry| self.to_result(entry)).collect()
     }
 
     /// Describes a broker. Settings belong to the node, so any of its brokers reports all of them.
@@ -383,6 +373,10 @@ pub(super) mod tests {
         let mut describer = describer(1 << 20);
         let mut resources = topics(41);
         resources[4].configuration_keys = Some(vec!["retention.ms".into()]);
+        for (index, key) in [(0, "segment.ms"), (2, "segment.ms"), (2, "none"), (4, "none"), (1, "none")] {
+            let configuration_keys = Some(vec![key.into()]);
+            resources.push(DescribeConfigsResource { configuration_keys, ..resources[index].clone() });
+        }
         for resource in resources {
             let uncached =
                 self::describer(1 << 20).encode_resource(&image, &resource).now_or_never().unwrap();
