@@ -37,6 +37,8 @@ pub struct PartitionScanner {
     /// The traffic since startup of each topic that has had any. It is kept by topic, so that a topic's
     /// counters do not decrease when one of its replicas leaves the shard.
     totals: BTreeMap<Uuid, Traffic>,
+    /// The version of the metadata and the length of `totals` after the last search for deleted topics.
+    checked: (u64, usize),
 }
 
 impl TrafficMeter {
@@ -105,9 +107,10 @@ impl PartitionScanner {
             budget.step().await;
         }
         scan.traffic.reserve_exact(self.totals.len());
-        let mut deleted = Vec::new();
+        let (mut deleted, version) = (Vec::new(), shard.image_version());
+        let is_checked = self.checked == (version, self.totals.len());
         for (topic, total) in &self.totals {
-            if shard.has_topic_id(topic) {
+            if is_checked || shard.has_topic_id(topic) {
                 scan.traffic.push((*topic, *total));
             } else {
                 deleted.push(*topic);
@@ -118,6 +121,7 @@ impl PartitionScanner {
             self.totals.remove(&topic);
             budget.step().await;
         }
+        self.checked = (version, self.totals.len());
         count_removals(shard).await;
         scan
     }

@@ -114,10 +114,15 @@ impl Journal {
         }
     }
 
-    /// Waits until `at_ms`, an earlier time that is scheduled meanwhile, or the closing of the journal.
+    /// Waits until `at_ms`, which is `i64::MAX` for never, an earlier time that is scheduled meanwhile, or the closing of
+    /// the journal.
     pub(super) async fn wait_for_maintenance(&self, at_ms: i64) {
         self.maintenance_at_ms.set(at_ms);
         while self.maintenance_at_ms.get() > now_ms() && !self.is_closed.get() {
+            if self.maintenance_at_ms.get() == i64::MAX {
+                self.wake_maintenance.notified().await;
+                continue;
+            }
             let due = Instant::from_ns(self.maintenance_at_ms.get() as u64 * 1_000_000);
             let _ = reactor::timeout(due.since(reactor::now()), self.wake_maintenance.notified()).await;
         }

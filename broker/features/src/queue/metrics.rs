@@ -19,6 +19,7 @@ use wire::kafka::{Str, Uuid};
 use super::Queues;
 use super::attention::Watcher;
 use super::handle::Queue;
+use super::owner::{follow_metadata, follow_settings};
 use crate::Features;
 
 /// The shortest and the longest pause between two passes over the queues.
@@ -42,12 +43,8 @@ pub(super) struct Meter {
 
 /// Starts the tasks that collect the metrics of this shard's queues, and that wake their owners.
 pub(crate) fn spawn(features: &Rc<Features>) {
-    reactor::spawn(
-        Priority::Background,
-        "queue-settings",
-        super::owner::follow_settings(Rc::clone(features)),
-    )
-    .detach();
+    reactor::spawn(Priority::Background, "queue-settings", follow_settings(Rc::clone(features))).detach();
+    reactor::spawn(Priority::Background, "queue-metadata", follow_metadata(Rc::clone(features))).detach();
     reactor::spawn(Priority::Background, "queue-ages", measure_ages(Rc::clone(features))).detach();
     if features.context.shard.index == MONITOR_SHARD {
         reactor::spawn(Priority::Background, "queue-metrics", collect(Rc::clone(features))).detach();

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use broker_queue::limits::TOMBSTONE_LIFETIME_MS;
 use broker_queue::{Clock, DecodeError, LogEpoch, Stamp, StateEncoder, StoredState, Tombstone};
+use broker_server::context::Context;
 use broker_server::yielding;
 use broker_shard::PartitionId;
 use broker_shard::partition::{Leadership, Partition, Role};
@@ -26,14 +27,14 @@ use super::consumed::Deletions;
 use super::dead_letters;
 use super::handle::Queue;
 use super::journal::{Journal, now_ms, tick_within_ms};
-use super::reclaim::Reclaim;
+use super::reclaim::{Reclaim, has_gaps};
 use super::state_log::{StateWriter, WriteKind};
 use crate::Features;
 use crate::limits::QUEUE_SNAPSHOT_AFTER_BYTES_MIN;
 
 /// The longest time between two runs of the maintenance task, unless the owner is idle.
 const MAINTENANCE_INTERVAL_MS: i64 = 1_000;
-/// The longest time between two runs of the maintenance task of an [idle](Owner::is_idle) owner.
+/// The same for an [idle](Owner::is_idle) owner. One [at rest](Owner::is_at_rest) follows the metadata within this time.
 const IDLE_MAINTENANCE_INTERVAL_MS: i64 = 60_000;
 /// The interval at which a new leader checks whether it knows the end of its log.
 const END_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -379,7 +380,9 @@ impl Owner {
             };
             let is_idle = self.is_idle() && version == context.shard.image_version();
             let interval_ms = if is_idle { IDLE_MAINTENANCE_INTERVAL_MS } else { MAINTENANCE_INTERVAL_MS };
-            let next_ms = self.queues.borrow().values().map(due).fold(tick_within_ms(interval_ms), i64::min);
+            let tick_ms =
+                if is_idle && self.is_at_rest(context) { i64::MAX } else { tick_within_ms(interval_ms) };
+            let next_ms = self.queues.borrow().values().map(due).fold(tick_ms, i64::min);
             self.journal.wait_for_maintenance(next_ms).await;
         }
     }
@@ -397,6 +400,33 @@ impl Owner {
             rules.may_idle && !(rules.checks_head && may_skip) && queue.horizon().admits_new
         };
         !queues.is_empty() && !may_delete && !self.reclaim.is_postponed() && queues.values().all(may_idle)
+    }
+
+    /// Returns whether an idle owner has no finished record to remove and nothing to warn of, so that it needs no timer.
+    fn is_at_rest(&self, context: &Context) -> bool {
+        let log_start = self.partition.log_start_offset();
+        let keeps_finished = |queue: &Queue| {
+            let machine = queue.machine.borrow();
+            let (ranges, end) = machine.unfinished_ranges(2);
+            machine.committed_start_offset().is_some_and(|start| start > log_start) || has_gaps(&ranges, end)
+        };
+        let deletes_consumed = self.deletes_consumed();
+        let is_busy = |queue: &Rc<Queue>| queue.may_warn() || (deletes_consumed && keeps_finished(queue));
+        context.replica_manager.as_ref().is_none_or(|manager| manager.is_metadata_current())
+            && self.deleted_end() <= log_start
+            && !self.queues.borrow().values().any(is_busy)
+    }
+}
+
+/// Wakes all owners some time after the metadata has changed, because those at rest have no timer.
+pub(super) async fn follow_metadata(features: Rc<Features>) {
+    let shard = &features.context.shard;
+    loop {
+        let version = shard.image_version();
+        let owners: Vec<_> = features.queues.owners.borrow().values().cloned().collect();
+        yielding::for_each(owners, |owner| owner.journal.schedule_maintenance(now_ms())).await;
+        shard.wait_for_image(version + 1).await;
+        reactor::sleep(Duration::from_millis(IDLE_MAINTENANCE_INTERVAL_MS as u64)).await;
     }
 }
 

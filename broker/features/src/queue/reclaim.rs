@@ -6,6 +6,7 @@
 //! the owner sends them again periodically.
 
 use std::cell::Cell;
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -82,9 +83,11 @@ impl Owner {
 
     async fn send_unfinished(&self, features: &Rc<Features>, queue: &Queue) {
         let (mut ranges, end) = queue.machine.borrow().unfinished_ranges(RANGES_MAX);
-        let has_finished = ranges.len() > 1 || ranges.first().is_some_and(|only| only.end < end);
         // The next owner may still deliver a record until the write that finishes it is committed.
-        if !has_finished || self.journal.commit_changes().wait().await.is_err() || !self.is_current() {
+        if !has_gaps(&ranges, end)
+            || self.journal.commit_changes().wait().await.is_err()
+            || !self.is_current()
+        {
             return;
         }
         // A follower learns the state of producers from their batches.
@@ -111,6 +114,11 @@ impl Owner {
         let request = |replica| (image.address_of(replica), QueueRequest::Reclaim(offsets.clone()));
         rpc::gather(context, partition.replicas.iter().map(request).collect(), CALL_TIMEOUT).await;
     }
+}
+
+/// Returns whether a finished record follows an unfinished one, given the `ranges` of those below `end`.
+pub(super) fn has_gaps(ranges: &[Range<i64>], end: i64) -> bool {
+    ranges.len() > 1 || ranges.first().is_some_and(|only| only.end < end)
 }
 
 /// Passes the unfinished offsets to the cleaner, if the local replica has the same records as their sender.

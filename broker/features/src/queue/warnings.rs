@@ -84,6 +84,13 @@ impl Warning {
 }
 
 impl Queue {
+    /// Returns whether a warning can become due without any change of the queue.
+    pub(super) fn may_warn(&self) -> bool {
+        let machine = self.machine.borrow();
+        let is_unlogged = machine.counters().lock_expired > self.warnings.lock_expired.logged_count.get();
+        machine.blocking_offset().is_some() || (is_unlogged && self.driver.rules().warns_of_expired_locks)
+    }
+
     /// Logs the warnings that are due. Each reports all records since the previous one of its kind.
     pub(super) fn log_warnings(&self, context: &Context) {
         let (machine, limiter) = (self.machine.borrow(), &context.shard.log_limiter);
