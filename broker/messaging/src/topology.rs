@@ -3,6 +3,7 @@
 
 pub mod forwards;
 
+use std::ops::Bound;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -148,6 +149,17 @@ impl Topology {
     /// Returns the stored queues of a virtual host, followed by its temporary queues.
     pub fn queues<'a>(&'a self, vhost: &'a Vhost) -> impl Iterator<Item = &'a Arc<QueueDefinition>> {
         vhost.queues.values().chain(self.temporary.queues(&vhost.name))
+    }
+
+    /// Returns the stored and the temporary queues of a virtual host whose names follow `after`, each in name order.
+    pub fn queues_after<'a>(
+        &'a self,
+        vhost: &'a Vhost,
+        after: Option<&'a str>,
+    ) -> [Box<dyn Iterator<Item = &'a Arc<QueueDefinition>> + 'a>; 2] {
+        let names = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        let stored = vhost.queues.range::<str, _>(names).map(|(_, queue)| queue);
+        [Box::new(stored), Box::new(self.temporary.queues_in(&vhost.name, names))]
     }
 
     /// Returns whether any virtual host has a queue, including that of a rule.

@@ -185,6 +185,7 @@ pub(crate) async fn local_details(
     messaging: &Rc<Messaging>,
     part: QueuePart,
     deadline: Instant,
+    reads_head: bool,
 ) -> Option<(QueueStatus, Details)> {
     let host = registry::host(messaging, part).ok()?;
     let (mut status, mut head_timestamp_s, mut oldest_age_ms) = (None, None, None);
@@ -192,7 +193,9 @@ pub(crate) async fn local_details(
         status = Some(loaded_status(&host).await.ok()?);
         let store = host.store()?;
         oldest_age_ms = Some(attention::oldest_age_ms(&*store).await);
-        head_timestamp_s = head_timestamp(&host, &*store).await;
+        if reads_head {
+            head_timestamp_s = head_timestamp(&host, &*store).await;
+        }
         Some(())
     };
     let _ = reactor::timeout(deadline.since(reactor::now()), read).await;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use broker_config::ids::ShardAddress;
 use broker_metadata::messaging::queue::QueueDefinition;
+use broker_metadata::version::QUEUE_SUMS;
 use broker_server::join::join_all;
 use broker_server::operations::Gathered;
 use broker_server::{rpc, yielding};
@@ -93,7 +94,24 @@ pub async fn queues(
     messaging: &Messaging,
     queues: &[Arc<QueueDefinition>],
 ) -> Gathered<Vec<Option<QueueReport>>> {
+    reports(messaging, queues, false).await
+}
+
+/// Like [`queues`], but also reads the first message of each for [`QueueReport::head_timestamp_s`].
+pub async fn queues_with_heads(
+    messaging: &Messaging,
+    queues: &[Arc<QueueDefinition>],
+) -> Gathered<Vec<Option<QueueReport>>> {
+    reports(messaging, queues, true).await
+}
+
+async fn reports(
+    messaging: &Messaging,
+    queues: &[Arc<QueueDefinition>],
+    reads_heads: bool,
+) -> Gathered<Vec<Option<QueueReport>>> {
     let topology = messaging.topology();
+    let reads_heads = reads_heads || !QUEUE_SUMS.is_open(&topology.image);
     let mut wanted: Vec<_> =
         yielding::collect(queues.iter().flat_map(|queue| topology.parts_of(queue))).await;
     let (mut reports, mut missing_nodes, mut deadline) = (BTreeMap::new(), BTreeSet::new(), None);
@@ -107,8 +125,8 @@ pub async fn queues(
         })
         .await;
         missing_nodes.clear();
-        for gathered in join_all(by_host.iter().map(|(host, parts)| parts_on(messaging, *host, parts))).await
-        {
+        let calls = by_host.iter().map(|(host, parts)| parts_on(messaging, *host, parts, reads_heads));
+        for gathered in join_all(calls).await {
             missing_nodes.extend(gathered.missing_nodes);
             yielding::for_each(gathered.found, |(part, report)| drop(reports.insert(part, report))).await;
         }
@@ -163,11 +181,12 @@ async fn parts_on(
     messaging: &Messaging,
     host: ShardAddress,
     parts: &[QueuePart],
+    reads_heads: bool,
 ) -> Gathered<Vec<(QueuePart, QueueReport)>> {
-    let mut found = Vec::new();
+    let (mut found, request) =
+        (Vec::new(), if reads_heads { Request::Queues } else { Request::QueueFigures });
     for parts in parts.chunks(limits::REPORT_PARTS_MAX) {
-        let mut gathered =
-            call_each(messaging, std::iter::once((host, Request::Queues(parts.to_vec())))).await;
+        let mut gathered = call_each(messaging, std::iter::once((host, request(parts.to_vec())))).await;
         let Some(Response::Queues(reports)) = gathered.found.pop() else { return gathered.map(|_| found) };
         found.extend(reports);
     }

@@ -181,6 +181,8 @@ pub(crate) enum Request {
     IsClaimed((String, String)),
     /// Asks for the sums of the shard's queues, and with `true` also for the queues that have consumers.
     QueueSums(bool),
+    /// Like [`Self::Queues`], but without [`QueueReport::head_timestamp_s`], which takes a read.
+    QueueFigures(Vec<QueuePart>),
 }
 
 /// The response to a [`Request`].
@@ -277,7 +279,8 @@ pub(crate) async fn serve(messaging: Rc<Messaging>, request: Request) -> Respons
             .await;
             Response::Exchanges(reports)
         }
-        Request::Queues(parts) => Response::Queues(queues(&messaging, parts).await),
+        Request::Queues(parts) => Response::Queues(queues(&messaging, parts, true).await),
+        Request::QueueFigures(parts) => Response::Queues(queues(&messaging, parts, false).await),
         Request::QueueSums(lists_consumed) => {
             Response::QueueSums(sums::local(&messaging, lists_consumed).await)
         }
@@ -421,11 +424,15 @@ fn channel(number: u16, info: &ChannelInfo) -> ChannelReport {
     }
 }
 
-async fn queues(messaging: &Rc<Messaging>, parts: Vec<QueuePart>) -> Vec<(QueuePart, QueueReport)> {
+async fn queues(
+    messaging: &Rc<Messaging>,
+    parts: Vec<QueuePart>,
+    reads_heads: bool,
+) -> Vec<(QueuePart, QueueReport)> {
     // The other half of the caller's timeout is left for the response.
     let deadline = reactor::now() + limits::REPORT_TIMEOUT / 2;
     let load = |part| async move {
-        let (status, details) = host::local_details(messaging, part, deadline).await?;
+        let (status, details) = host::local_details(messaging, part, deadline, reads_heads).await?;
         Some((part, queue(messaging, part, status, details)))
     };
     let mut loads = stream::iter(parts).map(load).buffer_unordered(limits::REPORT_LOADS_MAX);

@@ -157,8 +157,9 @@ async fn cover(
     }
     let (mut differences, mut rest) = (BTreeMap::<_, u64>::new(), Vec::new());
     yielding::for_each(queues, |queue| {
-        if let Some(difference) = class_of(queue).map(|class| differences.entry(class).or_default()) {
-            *difference = difference.wrapping_add(hash(queue));
+        match class_of(queue).map(|class| differences.entry(class).or_default()) {
+            Some(difference) => *difference = difference.wrapping_add(hash(queue)),
+            None => rest.push(Arc::clone(queue)),
         }
     })
     .await;
@@ -169,10 +170,12 @@ async fn cover(
     })
     .await;
     let is_covered = |class: (&str, bool)| differences.get(&class) == Some(&0);
-    yielding::for_each(queues, |queue| {
-        rest.extend((!class_of(queue).is_some_and(is_covered)).then(|| Arc::clone(queue)));
-    })
-    .await;
+    if differences.values().any(|difference| *difference != 0) {
+        yielding::for_each(queues, |queue| {
+            rest.extend(class_of(queue).filter(|class| !is_covered(*class)).map(|_| Arc::clone(queue)));
+        })
+        .await;
+    }
     let kept: Vec<_> = sums.iter().map(|sum| is_covered((sum.vhost.as_str(), sum.is_temporary))).collect();
     (sums.into_iter().zip(kept).filter_map(|(sum, is_kept)| is_kept.then_some(sum)).collect(), rest)
 }

@@ -4,6 +4,7 @@
 //! their bindings until their nodes remove them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::sync::Arc;
 
 use broker_config::ids::NodeId;
@@ -47,6 +48,16 @@ impl TemporaryQueues {
         vhost: &str,
     ) -> impl Iterator<Item = &'a Arc<QueueDefinition>> + use<'a> {
         self.vhosts.get(vhost).into_iter().flat_map(|vhost| vhost.queues.values())
+    }
+
+    pub(crate) fn queues_in<'a>(
+        &'a self,
+        vhost: &str,
+        names: (Bound<&'a str>, Bound<&'a str>),
+    ) -> impl Iterator<Item = &'a Arc<QueueDefinition>> + use<'a> {
+        let entries =
+            self.vhosts.get(vhost).into_iter().flat_map(move |vhost| vhost.queues.range::<str, _>(names));
+        entries.map(|(_, queue)| queue)
     }
 
     pub(crate) fn bindings(&self, vhost: &str) -> Option<&Bindings> {

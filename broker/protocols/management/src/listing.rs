@@ -99,14 +99,27 @@ impl Listing {
 
     async fn positions(&self, keys: &mut dyn Iterator<Item = Key<'_>>) -> Result<(Vec<usize>, Selection)> {
         let (mut sorted, mut total, is_name_first) = (BTreeSet::new(), 0, self.sort[0] == "name");
+        // Most keys arrive in order, and need no search.
+        let mut in_order = Vec::new();
         yielding::for_each(keys, |(vhost, name)| {
             if self.passes(name, name.into_iter()) {
-                sorted.insert((if is_name_first { (name, vhost) } else { (vhost, name) }, total));
+                let key = (if is_name_first { (name, vhost) } else { (vhost, name) }, total);
+                if in_order.last() < Some(&key) {
+                    in_order.push(key);
+                } else {
+                    sorted.insert(key);
+                }
             }
             total += 1;
         })
         .await;
-        let mut positions = yielding::collect(sorted.into_iter().map(|(_, position)| position)).await;
+        // The last key of `in_order` is the highest of all.
+        let (mut others, mut in_order) = (sorted.into_iter().peekable(), in_order.into_iter().peekable());
+        let merged = std::iter::from_fn(|| {
+            let next = in_order.peek()?;
+            others.next_if(|other| other < next).or_else(|| in_order.next())
+        });
+        let mut positions = yielding::collect(merged.map(|(_, position)| position)).await;
         let is_sorted = self.sort.iter().all(|path| path == "vhost" || path == "name");
         let filtered = (is_sorted && self.page.is_some()).then_some(positions.len());
         if let Some(count) = filtered {

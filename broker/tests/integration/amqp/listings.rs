@@ -35,6 +35,10 @@ fn pages_and_sums_follow_every_change() {
     assert_eq!(get("bindings?page=56&page_size=2")["item_count"], 1);
     let rows = Cli::new(node.broker.bootstrap()).json("queue list --sort ready --reverse");
     assert_eq!([&rows[0]["queue"], &rows[1]["queue"]], ["stored", "q007"]);
+    for (arguments, expected) in [("q107 --count 2", ["q108", "q109"]), ("q108", ["q109", "stored"])] {
+        let rows = Cli::new(node.broker.bootstrap()).json(&format!("queue list --after {arguments}"));
+        assert_eq!(Vec::from_iter(rows.as_array().unwrap().iter().map(|row| row["queue"].clone())), expected);
+    }
 
     channel.get("stored").unwrap();
     channel.call(QueueDelete { queue: "q008".into(), ..Default::default() }).unwrap();

@@ -226,7 +226,7 @@ fn needs_reports(call: &Call<'_>) -> bool {
 
 async fn reports(call: &Call<'_>, queues: &[Arc<QueueDefinition>]) -> Gathered<Vec<Option<QueueReport>>> {
     if needs_reports(call) {
-        return gather::queues(call.messaging, queues).await;
+        return gather::queues_with_heads(call.messaging, queues).await;
     }
     Gathered { found: vec![None; queues.len()], ..Gathered::default() }
 }

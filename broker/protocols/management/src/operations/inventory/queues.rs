@@ -24,20 +24,27 @@ pub(super) async fn list(graph: &Graph<'_>, request: ListQueues) -> Reply<Page<Q
             .topics
             .as_ref()
             .is_none_or(|range| visible_topic(graph, queue).is_some_and(|it| covers(range, it)))
-            && queue.name.to_lowercase().contains(&text)
+            && (text.is_empty() || queue.name.to_lowercase().contains(&text))
             && graph.is_visible(Node::Queue(queue))
     };
     let mut has_more = false;
-    // Stored and temporary queues are ordered separately, so the page is selected from all of them.
-    yielding::for_each(vhosts.into_iter().flat_map(|vhost| graph.topology.queues(vhost)), |queue| {
-        let key = (queue.vhost.as_str(), queue.name.as_str());
-        let is_later = has_more && first.last_key_value().is_some_and(|(last, _)| key > *last);
-        if Some(key) > after && !is_later && is_selected(queue) {
-            first.entry(key).or_insert_with(|| Arc::clone(queue));
-            has_more |= first.len() > limit && first.pop_last().is_some();
+    // Stored and temporary queues are ordered separately, so the page is selected from the start of each list.
+    for vhost in vhosts.into_iter().filter(|vhost| after.is_none_or(|after| after.0 <= vhost.name.as_str())) {
+        let after = after.filter(|after| after.0 == vhost.name.as_str()).map(|after| after.1);
+        for queues in graph.topology.queues_after(vhost, after) {
+            for queue in queues {
+                let key = (queue.vhost.as_str(), queue.name.as_str());
+                if has_more && first.last_key_value().is_some_and(|(last, _)| key > *last) {
+                    break;
+                }
+                if is_selected(queue) {
+                    first.entry(key).or_insert_with(|| Arc::clone(queue));
+                    has_more |= first.len() > limit && first.pop_last().is_some();
+                }
+                reactor::yield_if_needed().await;
+            }
         }
-    })
-    .await;
+    }
     let queues: Vec<_> = first.into_values().collect();
     let mut missing_nodes = Vec::new();
     let items = if request.names_only {
