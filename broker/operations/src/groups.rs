@@ -23,6 +23,9 @@ pub struct GroupLag {
     pub group: String,
     /// The partitions or topics, in order.
     pub parts: Vec<Lag>,
+    /// The number of members, if there are any and `parts` has all topics that are assigned to them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub members: Option<usize>,
 }
 
 /// The lag of a group in a partition or a topic.
@@ -45,14 +48,17 @@ pub struct Lag {
 impl Lag {
     /// Returns the sum of `parts` under the topic of the first, or `None` if there are none.
     pub fn sum(parts: &[Self]) -> Option<Self> {
-        let messages: Option<u64> = parts.iter().map(|part| part.messages).sum();
-        Some(Self {
-            topic: parts.first()?.topic.clone(),
-            partition: None,
-            end: None,
-            messages,
-            seconds: messages.and_then(|_| parts.iter().filter_map(|part| part.seconds).max()),
-            committed_at_ms: parts.iter().filter_map(|part| part.committed_at_ms).max(),
-        })
+        let mut sum = Self { topic: parts.first()?.topic.clone(), messages: Some(0), ..Self::default() };
+        for part in parts {
+            sum.add(part);
+        }
+        Some(sum)
+    }
+
+    /// Adds another part to a sum.
+    pub fn add(&mut self, part: &Self) {
+        self.messages = self.messages.zip(part.messages).map(|(sum, more)| sum + more);
+        self.seconds = self.messages.and(self.seconds.max(part.seconds));
+        self.committed_at_ms = self.committed_at_ms.max(part.committed_at_ms);
     }
 }

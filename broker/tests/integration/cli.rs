@@ -4,6 +4,7 @@ mod copies;
 mod delay_metrics;
 mod delays;
 mod filters;
+mod groups;
 mod previews;
 mod queue_defaults;
 mod queue_kinds;

@@ -29,7 +29,7 @@ use wire::kafka::Str;
 
 use self::measure::Measurer;
 pub(crate) use self::measure::serve_lag;
-use self::snapshot::Group;
+use self::snapshot::{Group, OffsetOwner};
 use self::watch::GroupWatch;
 use crate::context::Context;
 use crate::limits::{
@@ -167,14 +167,18 @@ async fn describe(Caller { context, session, .. }: Caller, request: DescribeLag)
             by_partition: request.by_partition,
             topics_only: false,
         };
-        for GroupLag { group, parts } in operations::call(&context, coordinator, &request).await? {
-            let mut visible = Vec::new();
+        for GroupLag { group, parts, members } in operations::call(&context, coordinator, &request).await? {
+            let (mut visible, count) = (Vec::new(), parts.len());
             yielding::for_each(parts, |part| {
                 visible
                     .extend(view.authorize_topic(&part.topic, Operation::Describe).is_ok().then_some(part));
             })
             .await;
-            found.push(GroupLag { group, parts: visible });
+            found.push(GroupLag {
+                group,
+                members: members.filter(|_| visible.len() == count),
+                parts: visible,
+            });
         }
     }
     Ok(found)
@@ -192,7 +196,7 @@ pub async fn wholly_visible_groups(
     for (coordinator, groups) in by_coordinator(context, session, groups).await {
         let request =
             DescribeOnShard { groups: Vec::from_iter(groups), by_partition: false, topics_only: true };
-        for GroupLag { group, parts } in
+        for GroupLag { group, parts, .. } in
             operations::call(context, coordinator, &request).await.unwrap_or_default()
         {
             let mut is_visible = true;
@@ -237,7 +241,7 @@ async fn describe_on_shard(Caller { context, .. }: Caller, request: DescribeOnSh
             {
                 let topics =
                     queues.by_topic().map(|(name, ..)| Lag { topic: name.to_string(), ..Lag::default() });
-                found.push(GroupLag { group: id, parts: yielding::collect(topics).await });
+                found.push(GroupLag { group: id, parts: yielding::collect(topics).await, members: None });
             } else {
                 groups.extend(Group::load(&context, &runtime, id.into()).await);
             }
@@ -248,7 +252,11 @@ async fn describe_on_shard(Caller { context, .. }: Caller, request: DescribeOnSh
         Measurer::new(&context).measure(&mut groups).await;
     }
     for group in groups {
-        found.push(GroupLag { group: group.id.to_string(), parts: group.lags(request.by_partition).await });
+        let parts = group.lags(request.by_partition).await;
+        // A group without partitions may have subscriptions that the client may not see.
+        let is_whole = group.owner == OffsetOwner::Consumers && !parts.is_empty();
+        let members = Some(group.membership.members.len()).filter(|count| *count > 0 && is_whole);
+        found.push(GroupLag { group: group.id.to_string(), parts, members });
     }
     Ok(found)
 }

@@ -29,7 +29,7 @@ pub const VERSION_WITH_NAMES: i16 = 9;
 pub const ROCKETMQ: &str = "rocketmq";
 /// The first `OffsetFetch` version that accepts multiple groups (KIP-709).
 const VERSION_WITH_GROUPS: i16 = 8;
-/// The most groups, and the most bytes of their IDs, in a request for the lag of empty groups.
+/// The most groups, and the most bytes of their IDs, in a request for summaries.
 const SUMMARIES_PER_REQUEST: usize = 500;
 const SUMMARY_REQUEST_BYTES: usize = 16 << 10;
 
@@ -255,22 +255,19 @@ pub fn list_visible(cluster: &mut Cluster) -> Vec<ListedGroup> {
     brokers.filter_map(list).flat_map(|listed| listed.groups).collect()
 }
 
-/// Returns the [summaries](Group::summary) of the listed groups without members, which need only their lag. Also returns
-/// the other groups, and those that the broker has not measured.
-pub fn summarize_empty(
-    coordinator: &mut Connection,
-    listed: Vec<ListedGroup>,
-) -> (Vec<Value>, Vec<ListedGroup>) {
+/// Returns the [summaries](Group::summary) of the listed groups whose lag tells everything else. Also returns the other
+/// groups, which must be described.
+pub fn summarize(coordinator: &mut Connection, listed: Vec<ListedGroup>) -> (Vec<Value>, Vec<ListedGroup>) {
     let protocol_of = |group: &ListedGroup| match &*group.group_type.to_ascii_lowercase() {
         "classic" if *group.protocol_type != *ROCKETMQ => Some("classic"),
         "consumer" => Some("consumer"),
         _ => None,
     };
-    let (empty, mut others): (Vec<_>, Vec<_>) =
-        listed.into_iter().partition(|group| *group.group_state == *"Empty" && protocol_of(group).is_some());
-    let longest = empty.iter().map(|group| group.group_id.len()).max().unwrap_or(0);
+    let (plain, mut others): (Vec<_>, Vec<_>) =
+        listed.into_iter().partition(|group| protocol_of(group).is_some());
+    let longest = plain.iter().map(|group| group.group_id.len()).max().unwrap_or(0);
     let (mut rows, mut is_served) = (Vec::new(), true);
-    for chunk in empty.chunks((SUMMARY_REQUEST_BYTES / (longest + 1)).clamp(1, SUMMARIES_PER_REQUEST)) {
+    for chunk in plain.chunks((SUMMARY_REQUEST_BYTES / (longest + 1)).clamp(1, SUMMARIES_PER_REQUEST)) {
         let groups = chunk.iter().map(|group| group.group_id.to_string()).collect();
         let request = DescribeLag { groups, by_partition: false };
         let call =
@@ -278,15 +275,22 @@ pub fn summarize_empty(
         let measured = is_served.then(call).flatten();
         is_served = measured.is_some();
         let mut lags: BTreeMap<_, _> =
-            measured.into_iter().flatten().map(|it| (it.group, it.parts)).collect();
+            measured.into_iter().flatten().map(|it| (it.group, (it.parts, it.members))).collect();
         for group in chunk {
-            let Some((lags, protocol)) = lags.remove(group.group_id.as_str()).zip(protocol_of(group)) else {
+            let is_empty = *group.group_state == *"Empty";
+            let found =
+                lags.remove(group.group_id.as_str()).filter(|(_, members)| members.is_none() == is_empty);
+            let Some(((lags, count), protocol)) = found.zip(protocol_of(group)) else {
                 others.push(group.clone());
                 continue;
             };
             let (id, state) = (group.group_id.clone(), group.group_state.clone());
             let (members, committed, metadata) = Default::default();
-            rows.push(Group { id, protocol, state, members, committed, metadata, lags }.summary());
+            let mut row = Group { id, protocol, state, members, committed, metadata, lags }.summary();
+            if let Some(count) = count {
+                row["members"] = count.into();
+            }
+            rows.push(row);
         }
     }
     (rows, others)

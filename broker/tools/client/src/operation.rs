@@ -23,10 +23,7 @@ pub fn call_on<O: Operation>(
     request: &O,
     purpose: &str,
 ) -> Result<O::Response, CliError> {
-    call_on_if_supported(connection, request, purpose)?.ok_or_else(|| {
-        let address = connection.address();
-        CliError::Failed(format!("cannot {purpose}: the broker at {address} is not Corelane"))
-    })
+    call_on_if_supported(connection, request, purpose)?.ok_or_else(|| unsupported(connection, purpose))
 }
 
 /// Like [`call_on`], but returns `None` if the broker has no such operations, like Kafka.
@@ -69,16 +66,31 @@ pub fn collect_pages<O: Paged, T>(
 /// Returns up to `request.limit` AMQP queues, in the JSON form of [`Queue`](broker_operations::inventory::Queue).
 /// There are none if the broker is not Corelane.
 pub fn amqp_queue_rows(connection: &mut Connection, request: ListQueues) -> Result<Vec<Value>, CliError> {
-    let mut left = request.limit.unwrap_or(usize::MAX);
+    let limit = request.limit;
+    if !is_supported(connection)? {
+        return Ok(Vec::new());
+    }
+    rows(connection, request, limit, "list the AMQP queues")
+}
+
+/// Returns up to `limit` items of a list as JSON, without decoding each of them.
+pub fn rows<O: Paged>(
+    connection: &mut Connection,
+    request: O,
+    limit: Option<usize>,
+    purpose: &str,
+) -> Result<Vec<Value>, CliError> {
+    let mut left = limit.unwrap_or(usize::MAX);
     collect_pages(request, |request| {
-        let fetch = (left > 0)
-            .then(|| call_json(connection, ListQueues::NAME, &to_json(request), "list the AMQP queues"));
-        let Some(mut page) = fetch.transpose()?.flatten() else { return Ok(Page::last(Vec::new())) };
-        // Decoding the items would copy each of them.
-        let items =
+        let page = call_json(connection, O::NAME, &to_json(request), purpose)?;
+        let mut page = page.ok_or_else(|| unsupported(connection, purpose))?;
+        let mut items =
             page.get_mut("items").and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default();
-        left = left.saturating_sub(items.len());
-        Ok(Page { items, ..from_json(page).map_err(|error| malformed(ListQueues::NAME, &error))? })
+        items.truncate(left);
+        left -= items.len();
+        let mut page = Page { items, ..from_json(page).map_err(|error| malformed(O::NAME, &error))? };
+        page.next.take_if(|_| left == 0);
+        Ok(page)
     })
 }
 
@@ -113,6 +125,10 @@ fn call_json(
     let body: Value = serde_json::from_slice(&response.body).map_err(|error| malformed(operation, &error))?;
     CliError::check(|| format!("cannot {purpose}"), response.error_code, body["reason"].as_str())?;
     Ok(Some(body))
+}
+
+fn unsupported(connection: &Connection, purpose: &str) -> CliError {
+    CliError::Failed(format!("cannot {purpose}: the broker at {} is not Corelane", connection.address()))
 }
 
 fn malformed(operation: &str, error: &serde_json::Error) -> CliError {

@@ -4,6 +4,7 @@
 //! derived from the JSON keys, except where Kafka's tools have an established heading. A key's suffix
 //! (`_bytes`, `_byte_rate`, `_ms`) selects the unit.
 
+use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
 use std::io::{IsTerminal as _, Write as _, stdin, stdout};
 use std::iter::repeat_n;
@@ -209,7 +210,7 @@ pub fn fields(object: &Value, keys: &[&str]) -> String {
     let headings: Vec<_> = keys.iter().map(|key| heading(key)).collect();
     let width = headings.iter().map(String::len).max().unwrap_or(0);
     let lines = keys.iter().zip(headings);
-    lines.map(|(key, heading)| format!("{heading:width$}{GAP}") + &cell(key, &object[key]) + "\n").collect()
+    lines.map(|(key, heading)| format!("{heading:width$}{GAP}") + &*cell(key, &object[key]) + "\n").collect()
 }
 
 /// Joins the non-empty sections with blank lines.
@@ -269,12 +270,22 @@ pub fn format_duration(seconds: i64) -> String {
 }
 
 fn render_table(rows: &[Value], columns: &[&str], width: usize) -> String {
-    let mut lines: Vec<Vec<String>> = vec![columns.iter().map(|key| heading(key)).collect()];
-    lines.extend(rows.iter().map(|row| columns.iter().map(|key| cell(key, &row[key])).collect()));
-    let widest = |column: usize| lines.iter().map(|line| line[column].chars().count()).max().unwrap_or(0);
-    let mut widths: Vec<usize> = (0..columns.len()).map(widest).collect();
-    let has_numbers: Vec<bool> =
-        columns.iter().map(|key| rows.iter().any(|row| row[key].is_number())).collect();
+    // All cells share one buffer, and each row is visited once, because a list can have many thousands.
+    let (mut texts, mut ends) = (String::new(), Vec::new());
+    let (mut widths, mut has_numbers) = (vec![0; columns.len()], vec![false; columns.len()]);
+    for row in std::iter::once(None).chain(rows.iter().map(Some)) {
+        for (column, key) in columns.iter().enumerate() {
+            let start = texts.len();
+            if let Some(value) = row.map(|row| &row[key]) {
+                has_numbers[column] |= value.is_number();
+                texts += &cell(key, value);
+            } else {
+                texts += &heading(key);
+            }
+            widths[column] = widths[column].max(texts[start..].chars().count());
+            ends.push(texts.len());
+        }
+    }
     while widths.iter().sum::<usize>() + GAP.len() * (columns.len() - 1) > width {
         // Never truncate numeric columns, because a truncated number would be misread.
         let shrinkable = (0..columns.len())
@@ -282,10 +293,11 @@ fn render_table(rows: &[Value], columns: &[&str], width: usize) -> String {
         let Some(column) = shrinkable.max_by_key(|column| widths[*column]) else { break };
         widths[column] -= 1;
     }
-    let mut table = String::new();
-    for cells in &lines {
+    let (mut table, mut position) = (String::new(), 0);
+    for ends in ends.chunks(columns.len().max(1)) {
         let start = table.len();
-        for (column, text) in cells.iter().enumerate() {
+        for (column, end) in ends.iter().enumerate() {
+            let text = &texts[std::mem::replace(&mut position, *end)..*end];
             if let Some(spare) = widths[column].checked_sub(text.chars().count()) {
                 let before = if has_numbers[column] { spare } else { 0 };
                 table.extend(repeat_n(' ', before));
@@ -320,14 +332,18 @@ pub fn heading(key: &str) -> String {
     name.replace("_per_second", "/s").replace('_', "-").to_uppercase()
 }
 
-fn cell(key: &str, value: &Value) -> String {
+fn cell<'a>(key: &str, value: &'a Value) -> Cow<'a, str> {
     let text = match (value, value.as_i64()) {
         (_, Some(bytes)) if key.ends_with("_bytes") => format_size(bytes),
         (_, Some(bytes)) if key.ends_with("_byte_rate") => format_size(bytes) + "/s",
         (_, Some(ms)) if key.ends_with("_ms") => format_duration(ms / 1000),
         (_, Some(seconds)) if key == "lag_seconds" => format_duration(seconds),
         (_, Some(percent)) if key == "throttled_percent" => format!("{percent}%"),
+        (_, Some(number)) => number.to_string(),
         (Value::Null, _) => String::new(),
+        (Value::String(text), _) if !text.is_empty() && !text.contains(char::is_control) => {
+            return text.into();
+        }
         (Value::Bool(flag), _) => if *flag { "yes" } else { "no" }.to_owned(),
         (Value::String(text), _) => sanitize(text),
         (Value::Array(items), _) => items.iter().map(|item| cell(key, item)).collect::<Vec<_>>().join(","),
@@ -339,7 +355,7 @@ fn cell(key: &str, value: &Value) -> String {
         }
         (other, _) => other.to_string(),
     };
-    if text.is_empty() { "-".to_owned() } else { text }
+    if text.is_empty() { "-".into() } else { text.into() }
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use broker_client::output::{self, note, pluralize};
 use broker_client::{client_settings, operation};
 use broker_operations::connections::{Close, Closed, List, Selector, Top};
 use broker_operations::{Page, to_json};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::args::ConnectionCommand;
 use crate::args::inventory::{ConnectionCloseArgs, ConnectionListArgs, ConnectionTopArgs};
@@ -48,21 +48,16 @@ fn list(args: &ConnectionListArgs) -> Result<(), CliError> {
         vhost: args.vhost.clone(),
         after: None,
     };
-    let (mut connection, mut remaining) =
-        (Connection::open(client_settings::server())?, args.count.unwrap_or(usize::MAX));
-    let mut found = operation::collect_pages(request, |request| {
-        let mut page = operation::call_on(&mut connection, request, "list connections")?;
-        page.items.truncate(remaining);
-        remaining -= page.items.len();
-        page.next.take_if(|_| remaining == 0);
-        Ok(page)
-    })?;
-    for row in &mut found {
-        if row.age_ms < SAMPLE_INTERVAL_MS && [row.in_byte_rate, row.out_byte_rate] == [Some(0); 2] {
-            (row.in_byte_rate, row.out_byte_rate, row.throttled_percent) = (None, None, None);
+    let mut connection = Connection::open(client_settings::server())?;
+    let mut rows = operation::rows(&mut connection, request, args.count, "list connections")?;
+    for row in &mut rows {
+        let is_new = row["age_ms"].as_u64().is_some_and(|age_ms| age_ms < SAMPLE_INTERVAL_MS);
+        if is_new && row["in_byte_rate"] == 0 && row["out_byte_rate"] == 0 {
+            for key in ["in_byte_rate", "out_byte_rate", "throttled_percent"] {
+                row[key] = Value::Null;
+            }
         }
     }
-    let rows: Vec<_> = found.iter().map(to_json).collect();
     let channels = rows.first().map(|row| output::table(&row["channel_details"], &CHANNEL_COLUMNS));
     output::list(rows, &COLUMNS)?;
     match channels {

@@ -7,7 +7,7 @@ use broker_client::cluster::{Cluster, IfMissing, node_status};
 use broker_client::connection::Connection;
 use broker_client::consumer_group::{
     Group, ROCKETMQ, VERSION_WITH_NAMES, committed_offsets, coordinator, describe_groups, find, list_visible,
-    not_found, summarize_empty,
+    not_found, summarize,
 };
 use broker_client::error::CliError;
 use broker_client::offsets::Offsets;
@@ -70,7 +70,7 @@ pub(crate) fn run(command: &GroupCommand) -> Result<(), CliError> {
 fn list(cluster: &mut Cluster) -> Result<(), CliError> {
     note_if_stale(cluster);
     let (found, outcome) = list_each(cluster, |coordinator, listed| {
-        let ((mut rows, others), mut groups) = (summarize_empty(coordinator, listed), Vec::new());
+        let ((mut rows, others), mut groups) = (summarize(coordinator, listed), Vec::new());
         for listed in others.chunks(GROUPS_PER_REQUEST) {
             let ids = |is_shared: bool| {
                 let groups = listed
