@@ -185,6 +185,19 @@ fn group_commands_handle_share_groups() {
 }
 
 #[test]
+fn exit_waits_for_the_queues_that_joining_creates() {
+    let broker = Broker::spawn(&[]);
+    for topic in ["old", "new"] {
+        broker.text(&format!("topic create {topic}"));
+    }
+    broker.produce("new", "a:1\n");
+    broker.text("queue create workers --topic old");
+    broker.text("config set --group workers share.auto.offset.reset=earliest");
+    // The first assignment has only the queue that exists.
+    assert_eq!(broker.text("consume old new --share-group workers --exit"), "1\n");
+}
+
+#[test]
 fn closed_pipe_leaves_the_group_and_releases_unwritten_records() {
     let broker = Broker::spawn(&[]);
     broker.text("topic create orders");

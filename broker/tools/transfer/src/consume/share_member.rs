@@ -35,7 +35,7 @@ const FETCH_BYTES: i32 = 1 << 20;
 const RECORD_LIMIT_MODE: i8 = 1;
 /// The heartbeat interval while the member has no partitions.
 const ASSIGNMENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long `--exit` waits without receiving a record.
+/// How long `--exit` waits without receiving a record before it fetches for the last time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The epoch with which a member leaves its group or closes a share session.
 const FINAL_EPOCH: i32 = -1;
@@ -100,19 +100,45 @@ impl Member<'_> {
     fn consume(&mut self) -> Result<(), CliError> {
         let mut retry = RetryState::new(self.args.exit.then_some(RETRY_TIMEOUT));
         let (mut idle_since, mut is_stale) = (Instant::now(), false);
-        while self.remaining > 0 && !(self.args.exit && idle_since.elapsed() >= IDLE_TIMEOUT) {
+        while self.remaining > 0 {
             interrupt::check()?;
             let before = self.remaining;
+            let may_be_last = self.args.exit && idle_since.elapsed() >= IDLE_TIMEOUT;
             let refreshed = if is_stale { self.refresh() } else { Ok(()) };
-            let outcome = refreshed.and_then(|()| self.heartbeat_if_due()).and_then(|()| self.poll());
+            let joined = if may_be_last { self.check_joined() } else { Ok(()) };
+            let outcome =
+                refreshed.and_then(|()| self.heartbeat_if_due()).and_then(|()| self.poll()).and(joined);
             is_stale = outcome.is_err();
             match outcome {
                 Ok(()) => retry.reset(),
                 Err(error) if error.is_transient() => retry.back_off(error)?,
                 Err(error) => return Err(error),
             }
-            if is_stale || self.remaining < before || self.assignment.is_empty() {
+            if self.remaining < before || self.assignment.is_empty() {
                 idle_since = Instant::now();
+            } else if may_be_last && !is_stale {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails while a queue is being created or loaded, because fetches then return nothing although it may have
+    /// records. Also makes a heartbeat due, which brings the partitions whose queues are new.
+    fn check_joined(&mut self) -> Result<(), CliError> {
+        let group = ShareGroup::find(&mut self.cluster, &self.group)?;
+        self.next_heartbeat = Instant::now();
+        let Some(group) = group else { return Ok(()) };
+        // Kafka may omit a queue that is ready. Only Corelane reports the figures in `queue`.
+        let lists_all = group.partitions().any(|(_, partition)| partition.queue.is_some());
+        for topic in &self.topics {
+            let name = topic.name.clone().unwrap_or_default();
+            let queues = || group.partitions().filter(|(other, _)| **other == name);
+            queues().try_for_each(|(_, partition)| group.check(&name, partition))?;
+            if lists_all && queues().count() < topic.partitions.len() {
+                let context =
+                    || format!("share group {} has no queue on some partitions of {name}", group.id);
+                return CliError::check(context, ErrorCode::CoordinatorLoadInProgress.code(), None);
             }
         }
         Ok(())
