@@ -104,6 +104,9 @@ fn notes_depend_on_whether_the_topic_has_delays() {
             assert_eq!(list.contains("does not have delay.enable=true"), !has_delays, "{list}");
         }
     }
+    broker.text("topic create delays-half-parked");
+    let trim = notes("topic trim delays-half-parked --before end --dry-run".to_owned());
+    assert!(trim.contains("parked half messages in this range are deleted"), "{trim}");
 }
 
 #[test]

@@ -15,6 +15,7 @@ use broker_client::position::{self, Position, Target};
 use broker_client::retry::{RETRY_TIMEOUT, RetryState};
 use broker_client::{interrupt, operation};
 use broker_command_line::CommandLine;
+use broker_metadata::topic_name::PARKING_SUFFIX;
 use broker_metadata::view_topic::{VIEW_FILTER, VIEW_SOURCE};
 use broker_operations::inventory::{ListQueues, Queue, TopicRange};
 use serde_json::{Value, json};
@@ -503,7 +504,11 @@ fn trim(
     // Transaction markers and compacted records have offsets too.
     let records =
         format!("up to {}", pluralize(new_starts.keys().map(deleted_count).sum::<i64>() as usize, "record"));
-    if is_enabled(&settings, "delay.enable") {
+    if name.ends_with(PARKING_SUFFIX) {
+        note(
+            "parked half messages in this range are deleted, and never delivered unless you have redriven them",
+        );
+    } else if settings.is_empty() || is_enabled(&settings, "delay.enable") {
         note(&format!(
             "pending delayed records and half messages in this range are deleted and never delivered; see \
              `{}` and `{}`",
