@@ -35,7 +35,8 @@ impl<'a> JmsMessage<'a> {
 
     /// Returns the value of an identifier.
     pub(crate) fn get(&self, name: &str) -> Option<Value<'_>> {
-        let header = || field_value(self.properties.header(name)?);
+        // The broker verifies the property `user_id`, but no header.
+        let header = || field_value(self.properties.header(name).filter(|_| name != "JMSXUserID")?);
         match &self.sections {
             // The headers include annotations, such as the reason for dead-lettering.
             Some(sections) => self.original(sections, name).or_else(header),

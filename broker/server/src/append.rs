@@ -25,12 +25,14 @@ mod result;
 pub mod sequencer;
 pub(crate) mod stage;
 pub mod transfer;
+mod user_ids;
 
 use std::rc::Rc;
 
 use broker_config::ids::ShardId;
 use broker_config::store::RecordValidation;
 use broker_metadata::client_quotas::Quota;
+use broker_metadata::session::Session;
 use broker_metadata::view::{AccessError, Operation, PartitionAccess, TopicRef};
 use broker_metrics::activity::Traffic;
 use broker_metrics::protocols::ClientProtocol;
@@ -48,6 +50,7 @@ use reactor::resource::{ClientKey, CpuMeter, FairPermit};
 use reactor::{Instant, Priority, YieldBudget};
 use storage::Weight;
 use wire::kafka::error_code::ErrorCode;
+use wire::kafka::record_batch::{self, Batch};
 use wire::kafka::reserved_headers::ReservedHeaders;
 use wire::kafka::{Str, Uuid};
 
@@ -139,8 +142,8 @@ pub async fn append<B: ExactSizeIterator<Item = (i32, Option<Bytes>)>>(
     request: &AppendRequest,
 ) -> Pending {
     let oversize_policy = OversizePolicy::for_client(caller.session.software);
-    let mut staging =
-        Staging::new(context, (caller.key, caller.peer.connection), oversize_policy, permit, request);
+    let client = (caller.key, caller.peer.connection);
+    let mut staging = Staging::new(context, caller.session, client, oversize_policy, permit, request);
     let mut staged = Vec::with_capacity(topics.len());
     let is_large = request.frame_bytes > limits::PARKED_UNCHARGED_BYTES;
     let mut retained_bytes = topics.len() * size_of::<TopicSlots>();
@@ -157,6 +160,13 @@ pub async fn append<B: ExactSizeIterator<Item = (i32, Option<Bytes>)>>(
                 id = forward::partition_of(context, caller, requested, &target);
                 forwards.is_misdirected = target.is_err();
                 forwarded = id.zip(records.clone());
+                // The leader does not know the client, and this shard validates only the batches within its reach.
+                if let (Err(_), Some((id, records))) = (&target, &forwarded)
+                    && let Ok(batch) = record_batch::single_batch(records)
+                    && Box::pin(user_ids::is_forged(context, caller.session, &id.topic, &batch)).await
+                {
+                    forwarded = None;
+                }
             }
             if let (Some(id), Some(records)) = (id, &records) {
                 caller.peer.written_topics.insert(id.topic);
@@ -220,6 +230,7 @@ impl TopicKey {
 /// The state of one produce request while its batches are being staged.
 struct Staging<'a> {
     context: &'a Rc<Context>,
+    session: &'a Session,
     acks: Option<Acks>,
     client_key: ClientKey,
     connection: u64,
@@ -252,6 +263,7 @@ struct Staging<'a> {
 impl<'a> Staging<'a> {
     fn new(
         context: &'a Rc<Context>,
+        session: &'a Session,
         (client_key, connection): (ClientKey, u64),
         oversize_policy: OversizePolicy,
         permit: &RequestPermit,
@@ -261,6 +273,7 @@ impl<'a> Staging<'a> {
             context.shard.validation_limiter.budget_for(client_key, request.frame_bytes, request.arrived);
         Staging {
             context,
+            session,
             acks: request.acks,
             client_key,
             connection,
@@ -385,6 +398,14 @@ impl<'a> Staging<'a> {
             && !is_single_command(&prepared)
         {
             return Slot::Done(Err(NAMESPACE_FULL.into()));
+        }
+        if depth == ValidationDepth::Header
+            || prepared.reserved_headers.intersects(ReservedHeaders::AMQP_PROPERTIES)
+        {
+            let batch = Batch { header: prepared.header, bytes: prepared.bytes.clone() };
+            if Box::pin(user_ids::is_forged(self.context, self.session, &target.id.topic, &batch)).await {
+                return Slot::Done(Err(user_ids::FORGED.into()));
+            }
         }
         if let Err(code) = self.verified.check(&prepared.header, target.id) {
             let slot = Slot::failed(code.into());

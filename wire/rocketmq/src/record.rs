@@ -226,8 +226,6 @@ impl<'a> MessageView<'a> {
             }
             if let Some(name) = str::from_utf8(name).ok().and_then(unescaped)
                 && !name.is_empty()
-                // The encoded properties of an AMQP, MQTT or STOMP message can happen to be valid UTF-8.
-                && (name != "amqp" || self.record.header(ENVELOPE_HEADER).is_some())
                 && !name.bytes().any(|byte| matches!(byte, NAME_END | VALUE_END))
                 && !essential.clone().any(|(written, _)| written == name)
             {

@@ -35,6 +35,8 @@ pub const ORIGIN_OFFSET: &str = "x-origin-offset";
 /// The timestamp of the hidden original of a delivered record. The broker sets it.
 pub const SENT_AT: &str = "x-sent-at";
 
+/// The encoded properties of an AMQP message, including the `user_id` that the broker verifies.
+pub const AMQP_PROPERTIES: &str = "amqp";
 /// The fixed fields of a RocketMQ message. A half message that has them is checked on RocketMQ's schedule.
 pub const ROCKETMQ_ENVELOPE: &str = "rocketmq";
 /// The age in seconds below which the half message of a RocketMQ producer gets no check-back.
@@ -95,12 +97,18 @@ impl ReservedHeaders {
     pub const MESSAGE_ID: Self = Self(8);
     /// [`ORIGIN_OFFSET`].
     pub const ORIGIN_OFFSET: Self = Self(16);
+    /// [`AMQP_PROPERTIES`].
+    pub const AMQP_PROPERTIES: Self = Self(32);
 
     /// Returns the kind of the header with this name.
     #[inline]
     #[must_use]
     pub fn of(name: &[u8]) -> Self {
-        if name.starts_with(b"x-") { Self::of_extension(name) } else { Self::NONE }
+        match name {
+            [b'x', b'-', ..] => Self::of_extension(name),
+            b"amqp" => Self::AMQP_PROPERTIES,
+            _ => Self::NONE,
+        }
     }
 
     fn of_extension(name: &[u8]) -> Self {

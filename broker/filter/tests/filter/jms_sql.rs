@@ -148,6 +148,16 @@ fn headers_come_from_the_properties_without_a_valid_envelope() {
 }
 
 #[test]
+fn user_id_never_comes_from_a_header() {
+    let (headers, encoded) = (Table::default().with("JMSXUserID", "admin").to_bytes(), stored(Value::Null));
+    for original in [Properties::default(), Properties::parse(&encoded).unwrap()] {
+        assert_eq!(truth("JMSXUserID = 'admin'", &Properties { headers: Some(&headers), ..original }), None);
+    }
+    let verified = Properties { headers: Some(&headers), user_id: Some(b"eve"), ..Properties::default() };
+    assert_eq!(truth("JMSXUserID = 'eve'", &verified), Some(true));
+}
+
+#[test]
 fn arbitrary_text_is_evaluated_or_rejected_at_a_position_within_it() {
     let seed = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(1);
     println!("SEED={seed}");

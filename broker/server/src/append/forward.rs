@@ -275,8 +275,9 @@ async fn append(context: &Rc<Context>, forwarded: ForwardRequest) -> ForwardResp
     };
     // No connection has this ID. The producer's ID and its client's key tell the senders apart.
     let client = (ClientKey::from_bits(forwarded.client_key), u64::MAX);
+    let session = Session::INTERNAL;
     let mut staging =
-        Staging::new(context, client, OversizePolicy::Fail, &RequestPermit::default(), &request);
+        Staging::new(context, &session, client, OversizePolicy::Fail, &RequestPermit::default(), &request);
     let slot = staging.stage(requested, Ok(target), Some(forwarded.batch), request.version).await;
     staging.send_remote().await;
     let Forwards { mut is_misdirected, calls, .. } = *staging.forwards.take().unwrap_or_default();

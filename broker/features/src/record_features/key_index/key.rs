@@ -10,7 +10,7 @@ use wire::kafka::reserved_headers::{KEYS, MESSAGE_ID};
 use crate::limits::HEADER_KEYS_PER_RECORD_MAX;
 
 /// The header in which a record keeps the encoded properties of an AMQP, MQTT or STOMP message.
-pub const AMQP_PROPERTIES_HEADER: &str = "amqp";
+pub const AMQP_PROPERTIES_HEADER: &str = wire::kafka::reserved_headers::AMQP_PROPERTIES;
 
 /// Something by which records can be found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

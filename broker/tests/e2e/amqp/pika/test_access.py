@@ -256,6 +256,26 @@ class Secured(AccessTest):
         with self.assertRaises(requests.ConnectionError):
             requests.get(f"http://127.0.0.1:{node.management_port}/api/whoami", timeout=TIMEOUT)
 
+    def test_kafka_producer_needs_the_tag_impersonator_for_another_user_id(self):
+        source, plain = self.unique("topic"), self.unique("topic")
+        for topic in source, plain:
+            self.broker.cli("topic", "create", topic)
+            self.broker.cli("acl", "allow", self.user, "read,write", "--topic", topic)
+        self.channel(**self.login).queue_declare("view", durable=True, arguments={"x-source": source})
+        login = {"sasl.username": self.user, "sasl.password": PASSWORD, "compression.type": "lz4"}
+        producer = Producer(self.broker.kafka_config() | login)
+
+        def produce(topic, user_id):
+            errors, headers = [], {"amqp": b"".join(pika.BasicProperties(user_id=user_id).encode())}
+            producer.produce(topic, bytes(1000), headers=headers, on_delivery=lambda error, _: errors.append(error))
+            self.assertEqual(producer.flush(TIMEOUT), 0)
+            return errors[0] and errors[0].name()
+
+        self.assertEqual(produce(source, "admin"), "POLICY_VIOLATION")
+        self.assertEqual([produce(source, self.user), produce(source, None), produce(plain, "admin")], [None] * 3)
+        self.api("PUT", f"users/{self.user}", {"password": PASSWORD, "tags": "impersonator"})
+        self.eventually(lambda: produce(source, "admin") is None)
+
     def test_source_needs_kafka_acls(self):
         topic = self.unique("topic")
         self.broker.cli("topic", "create", topic)
