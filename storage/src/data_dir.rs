@@ -7,6 +7,7 @@
 //! <data>/format               "corelane 7": the format version of everything below; written first
 //!                             (on a node with several disks, followed by the `label`)
 //! <data>/probe                rewritten periodically on a node with several disks (`disks`)
+//! <data>/reached-<ring id>    the progress of a commit log on another disk (`progress_file`)
 //! <data>/shards               the number of shards that the commit logs and checkpoints are laid out for
 //! <data>/lock                 held by the running process
 //! <data>/clock                the last trusted time (`age_clock`)

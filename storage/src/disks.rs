@@ -239,7 +239,8 @@ pub async fn prepare_replacement(
     };
     let mut dir = DataDir::open_or_format(path.clone(), Some(label.clone())).await?;
     if dir.shards().await?.is_none() {
-        drain_shard(first_shard(options, path, ShardPresence::MayBeNew), &Catalog::default()).await?;
+        let options = StoreOptions { first_dir: None, ..first_shard(options, path, ShardPresence::MayBeNew) };
+        drain_shard(options, &Catalog::default()).await?;
         // This file comes last, and marks the preparation as complete.
         dir.set_shards(1).await?;
     }

@@ -67,6 +67,8 @@ pub struct StoreOptions {
     pub data_dir: PathBuf,
     /// A separate directory for the commit logs, which then go in its `shard-<n>/` subdirectories.
     pub commit_log_dir: Option<PathBuf>,
+    /// The first data directory of a standalone node, which records the progress of the commit logs on its other disks.
+    pub first_dir: Option<PathBuf>,
     /// The number of the shard among those in `data_dir`.
     pub shard: u32,
     /// The size of the fully grown commit log.
@@ -132,6 +134,7 @@ impl StoreOptions {
         Self {
             data_dir: data_dir.into(),
             commit_log_dir: None,
+            first_dir: None,
             shard,
             commit_log_bytes: 256 << 20,
             commit_log_target_bytes: u64::MAX,

@@ -610,7 +610,8 @@ async fn check_not_older_copy(
     if reached <= chain.sequence {
         return Ok(());
     }
-    let (first, progress_path) = (chain.sequence + 1, progress_file::file_path(options));
+    let first = chain.sequence + 1;
+    let progress_path = progress_file::file_path(options, snapshot.summary.ring_id);
     let remedy = if options.is_clustered {
         "do not remove any file, or the other nodes may lose these records too; start this node with \
          empty directories and run `corelane cluster replace`"

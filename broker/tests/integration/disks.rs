@@ -4,6 +4,7 @@ use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use rdkafka::admin::{NewTopic, TopicReplication};
@@ -181,6 +182,32 @@ fn unmounted_disk_is_left_alone_and_returns_with_its_records() {
     broker.stop();
     assert!(is_empty(&dirs[1]));
     fs::rename(detached, &dirs[1]).unwrap();
+    broker.restart();
+    assert_topic_contains(broker.bootstrap(), TOPIC, PARTITIONS, &records);
+}
+
+#[test]
+fn standalone_node_takes_an_older_copy_of_a_disk_offline() {
+    let (_root, [first, second, copy]) = new_dirs();
+    let dirs = [first, second];
+    let (mut broker, mut records) = start(&dirs, &[]);
+    broker.stop();
+    assert!(Command::new("cp").arg("-a").args([&dirs[1], &copy]).status().unwrap().success());
+    broker.restart();
+    records.extend(produce(&broker, TOPIC, 0..PARTITIONS));
+    broker.stop();
+    let current = unmount(&dirs[1]);
+    fs::rename(copy, &dirs[1]).unwrap();
+    for command in ["serve --check", REBALANCE] {
+        let (Ok(output) | Err(output)) = corelane(&format!("{command} --data {}", join(&dirs)));
+        assert_has(&output, "an older copy");
+    }
+    broker.restart();
+    broker.await_log("were acknowledged but are missing");
+    await_states(&broker, &["online", "offline"]);
+    broker.stop();
+    fs::remove_dir_all(&dirs[1]).unwrap();
+    fs::rename(current, &dirs[1]).unwrap();
     broker.restart();
     assert_topic_contains(broker.bootstrap(), TOPIC, PARTITIONS, &records);
 }

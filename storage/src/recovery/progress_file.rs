@@ -1,11 +1,11 @@
-//! Records the commit log's durable sequence in the data directory, if the commit logs are in a separate
-//! directory (`commit.log.dir`).
+//! Records the commit log's durable sequence next to the metadata, if the commit log is elsewhere: in
+//! `commit.log.dir`, or on another disk of a standalone node.
 //!
 //! This lets recovery detect an older copy of the commit log, even one from the latest incarnation.
 //!
 //! ```text
-//! shard-<n>/reached: 0 magic u64 | 8 version u32 | 12 crc u32 (of the rest) | 16 ring id u128
-//!                    | 32 sequence u64
+//! shard-<n>/reached or reached-<ring id>:
+//! 0 magic u64 | 8 version u32 | 12 crc u32 (of the rest) | 16 ring id u128 | 32 sequence u64
 //! ```
 //!
 //! The file is overwritten every second in which there was a commit, and when the store is closed. It is
@@ -30,16 +30,25 @@ const VERSION: u32 = 1;
 const CRC_POSITION: usize = 12;
 const FILE_BYTES: usize = 40;
 
-pub(crate) fn file_path(options: &StoreOptions) -> PathBuf {
-    options.shard_dir().join("reached")
+/// Returns the path of the progress file for a commit log on another disk than the node's first.
+///
+/// It is named after the ring, which keeps its ID when the disks or shards are renumbered.
+fn path_on_first_disk(options: &StoreOptions, ring_id: [u8; 16]) -> Option<PathBuf> {
+    let first_dir = options.first_dir.as_ref().filter(|dir| **dir != options.data_dir)?;
+    Some(first_dir.join(format!("reached-{:032x}", u128::from_le_bytes(ring_id))))
+}
+
+pub(crate) fn file_path(options: &StoreOptions, ring_id: [u8; 16]) -> PathBuf {
+    path_on_first_disk(options, ring_id).unwrap_or_else(|| options.shard_dir().join("reached"))
 }
 
 /// Updates the progress file periodically until the store is closed.
 pub(crate) async fn run(inner: Rc<StoreInner>) {
-    if inner.options.commit_log_dir.is_none() {
+    let ring_id = inner.summary.get().ring_id;
+    if inner.options.commit_log_dir.is_none() && path_on_first_disk(&inner.options, ring_id).is_none() {
         return;
     }
-    let path = file_path(&inner.options);
+    let path = file_path(&inner.options, ring_id);
     let mut file = None;
     let mut recorded = 0;
     let mut has_warned = false;
@@ -81,7 +90,7 @@ async fn write(
 /// Returns the highest sequence recorded as durable for this ring. Returns 0 if the file is missing or
 /// unreadable, since it is only an additional check.
 pub(crate) async fn read(options: &StoreOptions, ring_id: [u8; 16]) -> u64 {
-    let path = file_path(options);
+    let path = file_path(options, ring_id);
     let bytes = match read_bytes(&path).await {
         Ok(bytes) => bytes,
         Err(error) => {
@@ -142,7 +151,7 @@ mod tests {
     fn unreadable_file_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let options = StoreOptions::new(dir.path(), 0);
-        std::fs::create_dir_all(file_path(&options)).unwrap();
+        std::fs::create_dir_all(file_path(&options, [7; 16])).unwrap();
         let read = move || async move { read(&options, [7; 16]).await };
         assert_eq!(reactor::Builder::new("test").run(read).unwrap(), 0);
     }

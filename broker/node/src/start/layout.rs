@@ -158,10 +158,13 @@ pub(super) fn log_spec(topic: &Topic, partition: &Partition, id: LogId) -> LogSp
 pub(super) fn store_options(config: &BrokerConfig, data_dir: &Path, shard: ShardId) -> StoreOptions {
     let (scale, commit_log_target_bytes) = (config.memory_scale, config.commit_log_target_bytes);
     let shard_on_disk = shard.0 / config.disk_count();
+    // In a cluster, an outdated replica gets its records back from the others.
+    let first_dir = config.cluster.is_none().then(|| config.data_dir().to_path_buf());
     let (has_served, in_cluster, config) = (config.has_served, config.cluster.is_some(), &config.store);
     StoreOptions {
         is_clustered: in_cluster,
         commit_log_dir: config.commit_log_dir.as_ref().map(PathBuf::from),
+        first_dir,
         commit_log_bytes: config.commit_log_bytes,
         commit_log_target_bytes,
         index_bytes_max: Some(Budget::Indexes.bytes_at(scale)),
