@@ -216,6 +216,8 @@ pub(crate) const NAMESPACE_USAGE_INTERVAL_MAX: Duration = Duration::from_secs(10
 pub(crate) const NAMESPACE_TURNS_PER_SECOND: u64 = 4;
 /// The largest batch with a commit, rollback or cancel command that a full namespace accepts.
 pub(crate) const NAMESPACE_COMMAND_BYTES_MAX: usize = 1 << 10;
+/// The least space beyond its storage quota that a namespace has for the failed messages of its consumers.
+pub(crate) const NAMESPACE_RESERVE_BYTES_MIN: u64 = 16 << 20;
 
 /// The number of requests for moves between shards that the driver's queue holds. Further callers wait.
 pub(crate) const MOVE_REQUESTS_MAX: usize = 16;

@@ -6,9 +6,12 @@ use broker_config::group_config::rocketmq::GroupSettings;
 use broker_metadata::client_quotas::Quota;
 use broker_metadata::image::Topic;
 use broker_metadata::topic_name::OFFSETS_TOPIC;
-use broker_metadata::view::{Access, Operation};
+use broker_metadata::view::{Access, Operation, TopicRef};
+use broker_server::append::NAMESPACE_FULL;
+use broker_server::namespaces::{self, Subject};
 use wire_rocketmq::names::{self, DLQ_PREFIX, RETRY_PREFIX};
 use wire_rocketmq::property::{DELAY, ORIGIN_MESSAGE_ID, RETRY_TOPIC, UNIQ_KEY};
+use wire_rocketmq::response_code::SERVICE_NOT_AVAILABLE;
 use wire_rocketmq::{Locator, SendHeader, decode_stored};
 
 use crate::calls::{self, Calls, GroupName, Members};
@@ -66,6 +69,9 @@ pub(crate) async fn send_back(calls: &Calls, outboxes: &Outboxes, request: &Requ
     };
 
     let topic = topics::ensure_topic(client, &[prefix, group].concat(), 1).await?;
+    if namespaces::is_reserve_full(client.context(), Subject::Topic(TopicRef::Name(&topic.name))) {
+        return Err(Failure::new(SERVICE_NOT_AVAILABLE, NAMESPACE_FULL.message));
+    }
     let mut draft = Draft::new(topic, 0, message.record_bytes_max(), memory)?;
     draft.push(&message, message.schedule(&client.context().config.rocketmq.delay_levels.0)?)?;
     drop(message);

@@ -109,10 +109,8 @@ impl Sends {
         {
             (topic, is_dead_letter) = (dead_letters, true);
         }
-        // Like a send-back, a dead letter is exempt, because its consumer cannot continue without it.
-        if !is_dead_letter
-            && namespaces::is_full(client.context(), Subject::Topic(TopicRef::Name(&topic.name)))
-        {
+        let is_full = if is_dead_letter { namespaces::is_reserve_full } else { namespaces::is_full };
+        if is_full(client.context(), Subject::Topic(TopicRef::Name(&topic.name))) {
             return Err(Failure::new(SERVICE_NOT_AVAILABLE, NAMESPACE_FULL.message));
         }
         let compression = header.compression().map_err(illegal)?;

@@ -13,7 +13,7 @@ use reactor::Priority;
 
 use crate::context::Context;
 pub use rates::{Charges, turn_bytes};
-pub use usage::{StorageUsage, is_full};
+pub use usage::{StorageUsage, is_full, is_reserve_full};
 
 /// Something whose traffic counts towards the namespaces that contain it.
 #[derive(Debug, Clone, Copy)]

@@ -19,7 +19,8 @@ use super::{Subject, exist, for_each};
 use crate::context::Context;
 use crate::join::join_all;
 use crate::limits::{
-    NAMESPACE_SCAN_IDLE_FACTOR, NAMESPACE_USAGE_INTERVAL, NAMESPACE_USAGE_INTERVAL_MAX, PARTITIONS_PER_YIELD,
+    NAMESPACE_RESERVE_BYTES_MIN, NAMESPACE_SCAN_IDLE_FACTOR, NAMESPACE_USAGE_INTERVAL,
+    NAMESPACE_USAGE_INTERVAL_MAX, PARTITIONS_PER_YIELD,
 };
 use crate::operations::{Caller, Reply, gather_nodes};
 
@@ -82,6 +83,16 @@ impl StorageUsage {
 /// If MQTT sessions are bounded by the free quota, their backlogs count with at most half of it. The measurements are
 /// late, so many sessions can overshoot together, which would otherwise block the namespace until they are deleted.
 pub fn is_full(context: &Context, subject: Subject<'_>) -> bool {
+    exceeds_quota(context, subject, |_| 0)
+}
+
+/// Like [`is_full`], for the copies of failed messages, without which their consumers cannot continue. These have a
+/// reserve of the size of the quota.
+pub fn is_reserve_full(context: &Context, subject: Subject<'_>) -> bool {
+    exceeds_quota(context, subject, |limit| limit.max(NAMESPACE_RESERVE_BYTES_MIN))
+}
+
+fn exceeds_quota(context: &Context, subject: Subject<'_>, reserve_bytes: fn(u64) -> u64) -> bool {
     let mut is_full = false;
     for_each(context, subject, |namespace| {
         let Some(limit) = namespace.settings.quota(NamespaceQuota::StorageBytes) else { return };
@@ -90,7 +101,7 @@ pub fn is_full(context: &Context, subject: Subject<'_>) -> bool {
             let is_bounded = context.shard.dynamic_settings().mqtt.applies_size_rule();
             if is_bounded { usage.backlog_bytes(prefix).saturating_sub(limit / 2) } else { 0 }
         };
-        let bytes = usage.bytes(prefix);
+        let bytes = usage.bytes(prefix).saturating_sub(reserve_bytes(limit));
         is_full |= bytes > limit && bytes - limit > excused_bytes();
     });
     is_full

@@ -32,6 +32,18 @@ class Unwritable(RocketMqTest):
         self.assertEqual(len(client.receive(group, f"%DLQ%{group}", 2)), 2)
         self.assert_code(client.send(f"%DLQ%{group}"), NOT_AVAILABLE)
 
+    def test_failed_messages_end_at_the_reserve_of_their_namespace(self):
+        self.broker.cli("namespace", "create", "tiny", "--storage", "1KiB")
+        client, group = self.client(), "tiny%billing"
+        client.send(self.topic).ok()
+        (message,) = client.receive(self.group, self.topic)
+        give_up = lambda size: client.send(f"%RETRY%{group}", bytes(size), reconsumeTimes=17)
+        for _ in range(6):
+            give_up(3 << 20).ok()
+        self.eventually(lambda: give_up(1).code == NOT_AVAILABLE, "the end of the reserve")
+        for level in 1, -1:
+            self.assert_code(client.send_back(group, message, level=level), NOT_AVAILABLE, "storage quota")
+
     def test_send_back_counts_towards_the_produce_rate(self):
         client, node = self.client(), self.broker.nodes[0]
         self.broker.cli("namespace", "create", "slow", "--produce", "1KiB/s")
