@@ -74,6 +74,8 @@ pub struct Loss {
     pub last_offset: Option<i64>,
     /// How many of the offsets are known to have been committed.
     pub known_committed: u64,
+    /// An upper bound on how many of them were acknowledged, or `None` if that is unknown.
+    pub acknowledged_at_most: Option<i64>,
     /// When the records were saved, in milliseconds since the Unix epoch.
     pub timestamp: i64,
     /// The path of the node's file with the records, preceded by the reason if it is incomplete.

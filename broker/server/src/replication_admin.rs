@@ -104,6 +104,7 @@ async fn losses(caller: Caller, _: ListLosses) -> Reply<Losses> {
         first_offset: report.from,
         last_offset: (report.to > report.from).then_some(report.to - 1),
         known_committed: report.committed,
+        acknowledged_at_most: (report.to > report.from).then_some(report.to - report.from),
         timestamp: report.time_ms,
         saved: report.saved.clone(),
     });

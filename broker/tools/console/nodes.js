@@ -106,7 +106,7 @@ export function nodes() {
   });
   const lossList = table(
     "Records that may have been lost",
-    ["topic", "partition", "first_offset", "last_offset", "known_committed", "node", "saved"],
+    ["topic", "partition", "first_offset", "last_offset", "known_committed", "acknowledged_at_most", "node", "saved"],
     { tools: [clear] },
   );
   const losses = h("div", { hidden: true }, lossList);

@@ -261,6 +261,8 @@ fn unclean_election_command_reports_and_saves_the_records_that_it_loses() {
     assert!(code == 1 && status.contains("run `corelane cluster losses`"), "{status}");
     eventually("the metric shows the loss", || sum(&second, "corelane_loss_reports") > 0.5);
     assert!(cluster_command_ok(&second, &["losses"]).contains("00000000000000000010.orders-0."));
+    let report = &second.cli().json("cluster losses")["reports"][0];
+    assert_eq!([&report["known_committed"], &report["acknowledged_at_most"]], [100, 100]);
     assert!(cluster_command_ok(&second, &["clear-losses"]).contains("cleared 1 loss report"));
     eventually("the cluster is healthy", || cluster_command(&first, &["status"]).0 == 0);
     assert_topic_contains(first.bootstrap(), TOPIC, 1, &sent);

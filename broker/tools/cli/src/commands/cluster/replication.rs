@@ -14,8 +14,17 @@ use broker_operations::to_json;
 
 use crate::operation;
 
-const LOSS_COLUMNS: [&str; 8] =
-    ["topic", "partition", "first_offset", "last_offset", "known_committed", "timestamp", "node", "saved"];
+const LOSS_COLUMNS: [&str; 9] = [
+    "topic",
+    "partition",
+    "first_offset",
+    "last_offset",
+    "known_committed",
+    "acknowledged_at_most",
+    "timestamp",
+    "node",
+    "saved",
+];
 
 /// The nodes' responses to `replication/*`. Kafka gives none.
 #[derive(Debug, Default)]
