@@ -438,7 +438,8 @@ fn is_verified(leader: &LeaderState) -> bool {
 }
 
 /// Returns whether the last other ISR member must stay, because it may have records that this replica cannot
-/// read. Outside the ISR, any reassignment could delete it.
+/// read. Outside the ISR, any reassignment could delete it, so a member that is being removed stays until this
+/// replica is verified, even if its node has failed.
 ///
 /// A coordinator that has not loaded its state serves no clients, so it gains nothing by continuing alone.
 fn must_keep_last_member(manager: &ReplicaManager, leader: &LeaderState, last: &FollowerProgress) -> bool {
@@ -451,7 +452,7 @@ fn must_keep_last_member(manager: &ReplicaManager, leader: &LeaderState, last: &
             && !partition.config().unclean_leader_election
             && !is_injected(InjectedBug::ReassignmentDropsHealthyReplica)
     } else {
-        is_loading
+        is_loading || (is_removing && !is_verified(leader) && !partition.config().unclean_leader_election)
     }
 }
 

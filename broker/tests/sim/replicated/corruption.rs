@@ -79,8 +79,7 @@ async fn inject_next_fault(
             pause(random, 6_000_000).await;
             cluster.apply(move |sim, machines| sim.resume(machines[node])).await;
         }
-        // Producers do not wait for a replica check when the other replica is down. See
-        // `docs/reference/known-issues.md`.
+        // A reassignment to one replica discards one that has already left the ISR without a verification.
         4..7 => {
             let min_count = 1 + usize::from(target.kind == Kind::Records && !no_crashes);
             target.reassign(&random_nodes(random, cluster.nodes, min_count)).await;
