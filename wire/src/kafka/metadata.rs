@@ -88,6 +88,9 @@ messages! {
         has_async_replication: bool [9+ tag 10002 ignorable],
         /// Corelane extension: whether the topic has `durability=memory`. It requires `mark_views`.
         is_in_memory: bool [9+ tag 10003 ignorable],
+        /// Corelane extension: whether the topic is neither compacted nor a view, so that it loses records only at its
+        /// start. It requires `mark_views`.
+        is_append_only: bool [9+ tag 10004 ignorable],
     }
 
     /// The leader and replicas of one partition.

@@ -24,6 +24,13 @@ class Pages(ProxyTest):
         self.assertEqual([record["value"] for record in self.read_all(topic, limit=300)], LINES * 2)
         self.assertTrue(400_000 < self.fetched_bytes() - before < 700_000, self.fetched_bytes() - before)
 
+    def test_each_page_of_a_compacted_topic_comes_from_the_broker(self):
+        topic = self.topic(1, "--config", "cleanup.policy=compact")
+        self.post(f"{topic}?format=lines&key=k", "\n".join(LINES))
+        cursor, before = self.first_cursor(topic), self.fetched_bytes()
+        self.assertEqual(values(self.get(topic, cursor=cursor, limit=100)), LINES[100:200])
+        self.assertGreater(self.fetched_bytes() - before, 200_000)
+
     def test_page_of_large_records_is_full(self):
         topic = self.topic()
         for _ in range(5):

@@ -1,7 +1,7 @@
 //! Calls the brokers on behalf of a caller, over pooled connections.
 //!
-//! Metadata is not cached. Each HTTP request asks for it with the caller's own login, which also checks the
-//! credentials before a request body is read.
+//! Each HTTP request asks for metadata with the caller's own login, which also checks the credentials before a request
+//! body is read. Only a page that continues a [remainder](crate::remainder) can do without.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -47,10 +47,16 @@ pub(crate) struct Client {
 }
 
 /// The metadata of a topic.
+#[derive(Clone)]
 pub(crate) struct Topic {
     pub(crate) name: Str,
     pub(crate) id: Uuid,
-    pub(crate) is_view: bool,
+    /// Whether the broker reports that the topic is neither compacted nor a view.
+    pub(crate) is_append_only: bool,
+    /// The sum of the partitions' leader epochs, which grows with each election.
+    pub(crate) elections: i64,
+    /// When the metadata was requested.
+    pub(crate) requested_at: Instant,
     /// The address of each partition's leader, if it has one. There is at least one partition.
     pub(crate) leaders: BTreeMap<i32, Option<Rc<str>>>,
 }
@@ -176,6 +182,7 @@ impl Client {
 
     /// Returns the current metadata of a topic, or fails with 404 if it does not exist.
     pub(crate) async fn topic(&self, name: &str, missing: IfMissing) -> Result<Topic, HttpError> {
+        let requested_at = Instant::now();
         let response = self.metadata(Some(name), missing).await?;
         let advertised = Advertised::from_metadata(&response);
         self.brokers.record_advertised(&advertised);
@@ -195,7 +202,9 @@ impl Client {
         Ok(Topic {
             name: name.into(),
             id: topic.topic_id,
-            is_view: topic.is_view,
+            is_append_only: topic.is_append_only,
+            elections: topic.partitions.iter().map(|each| i64::from(each.leader_epoch)).sum(),
+            requested_at,
             leaders: leaders.collect(),
         })
     }

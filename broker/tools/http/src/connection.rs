@@ -7,7 +7,7 @@ use broker_client::client_settings;
 use broker_client::error::CliError;
 use bytes::Bytes;
 use rustls::ClientConfig;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
@@ -23,6 +23,8 @@ use crate::memory::Reservation;
 
 /// The console identifies the connections of proxies by this client ID.
 const CLIENT_ID: &str = "corelane-http";
+/// The size up to which one read receives a response together with its length.
+const READ_BUFFER_BYTES: usize = 1 << 10;
 
 /// A byte stream, with or without TLS.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin {}
@@ -32,7 +34,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream for T {}
 /// An open connection. It must be dropped if a call fails or is canceled.
 pub(crate) struct Connection {
     address: String,
-    stream: Box<dyn Stream>,
+    stream: BufReader<Box<dyn Stream>>,
     session: Session,
     /// The time after which the connection must not be reused.
     pub(crate) expires_at: Instant,
@@ -41,9 +43,10 @@ pub(crate) struct Connection {
 impl Connection {
     /// Connects and negotiates API versions.
     pub(crate) async fn open(address: &str, tls: Option<&Arc<ClientConfig>>) -> Result<Self, HttpError> {
+        let stream = connect(address, tls).await.map_err(|error| io_error(address, error))?;
         let mut connection = Self {
             address: address.to_owned(),
-            stream: connect(address, tls).await.map_err(|error| io_error(address, error))?,
+            stream: BufReader::with_capacity(READ_BUFFER_BYTES, stream),
             session: Session::new(CLIENT_ID),
             expires_at: Instant::now() + LOGIN_LIFETIME,
         };
@@ -115,10 +118,11 @@ async fn connect(address: &str, tls: Option<&Arc<ClientConfig>>) -> io::Result<B
     Ok(Box::new(TlsConnector::from(Arc::clone(config)).connect(trust::server_name(address)?, socket).await?))
 }
 
-/// Returns the last version of an API that takes topic names and a single group.
+/// Returns the last version of an API that takes topic names and a single group. A fetch names its topic by ID.
 fn version_max(api: ApiKey) -> i16 {
     match api {
-        ApiKey::Produce | ApiKey::Fetch => 12,
+        ApiKey::Produce => 12,
+        ApiKey::Fetch => 13,
         ApiKey::OffsetCommit => 8,
         ApiKey::OffsetFetch => 7,
         ApiKey::FindCoordinator => 3,

@@ -86,23 +86,32 @@ pub(crate) async fn handle(
     let limit = query.parsed("limit", &format!("a number from 1 to {RECORDS_MAX}"), |text| {
         text.parse::<usize>().ok().filter(|limit| (1..=RECORDS_MAX).contains(limit))
     })?;
-    let page = Page::new(query.format()?.unwrap_or(Format::Json), limit.unwrap_or(DEFAULT_LIMIT));
-    let (topic, cursor) = with_retries(async || {
-        let topic = client.topic(name, IfMissing::Fail).await?;
-        let cursor = start.resolve(client, &topic).await?;
-        Ok((topic, cursor))
-    })
-    .await?;
-    let read_committed = start.read_committed;
-    let mut poll = Poll { client, topic, read_committed, cursor, ends: BTreeMap::new(), skipped: 0, page };
-    if let Some(remainder) = proxy.remainders.take(&poll.next_page()) {
-        poll.resume(remainder).await;
-    }
+    let format = query.format()?.unwrap_or(Format::Json);
+    let begin = async |topic: Topic| {
+        let (cursor, read_committed) = (start.resolve(client, &topic).await?, start.read_committed);
+        let page = Page::new(format, limit.unwrap_or(DEFAULT_LIMIT));
+        let mut poll =
+            Poll { client, topic, read_committed, cursor, ends: BTreeMap::new(), skipped: 0, page };
+        if let Some(remainder) = proxy.remainders.batches.take(&poll.next_page()) {
+            poll.resume(remainder).await;
+        }
+        Ok::<_, HttpError>(poll)
+    };
+    // Recent metadata suffices only if the leaders confirm a remainder, and with it the topic's ID.
+    let resumed = match proxy.remainders.topics.take(&(client.caller.clone(), name.into())) {
+        Some(topic) => begin(topic).await.ok().filter(|poll| poll.lag().is_some()),
+        None => None,
+    };
+    let mut poll = match resumed {
+        Some(poll) => poll,
+        None => with_retries(async || begin(client.topic(name, IfMissing::Fail).await?).await).await?,
+    };
     if !poll.page.is_full() {
         poll.run(proxy, timeout.unwrap_or_default()).await?;
     }
-    if let Some(batch) = poll.page.unread.take().filter(|_| !poll.topic.is_view && poll.lag().is_some()) {
-        Remainder { batch, ends: poll.ends.clone() }.keep(&proxy.remainders, poll.next_page());
+    if let Some(batch) = poll.page.unread.take().filter(|_| poll.topic.is_append_only && poll.lag().is_some())
+    {
+        Remainder { batch, ends: poll.ends.clone() }.keep(&proxy.remainders, poll.next_page(), &poll.topic);
     }
     proxy.metrics.consumed.inc_by(poll.page.record_count as u64);
     Ok(poll.into_response())
@@ -187,7 +196,13 @@ impl<'a> Start<'a> {
 impl Poll<'_> {
     fn next_page(&self) -> NextPage {
         let (caller, cursor) = (self.client.caller.clone(), self.cursor.clone());
-        NextPage { caller, topic: self.topic.id, read_committed: self.read_committed, cursor }
+        NextPage {
+            caller,
+            topic: self.topic.id,
+            elections: self.topic.elections,
+            read_committed: self.read_committed,
+            cursor,
+        }
     }
 
     /// Adds the records of a remainder, if the leaders confirm that they would return them. Fetching at the former end
@@ -195,6 +210,9 @@ impl Poll<'_> {
     ///
     /// A failure is left for an ordinary round to repeat and to report.
     async fn resume(&mut self, Remainder { batch, ends }: Remainder) {
+        if !self.topic.is_append_only {
+            return;
+        }
         let mut confirmed = BTreeMap::new();
         for fetch in self.start_fetches(&ends, Duration::ZERO, 1) {
             let Ok(Ok(response)) = fetch.await else { return };
@@ -283,7 +301,8 @@ impl Poll<'_> {
                 partition_bytes: PARTITION_BYTES,
                 read_committed: self.read_committed,
             };
-            let (client, request) = (self.client.clone(), FetchRequest { max_bytes, ..fetch.request() });
+            let (client, mut request) = (self.client.clone(), FetchRequest { max_bytes, ..fetch.request() });
+            request.topics[0].topic_id = self.topic.id;
             spawn_local(async move {
                 let throttle = |response: &FetchResponse| response.throttle_time_ms;
                 let response = client.call(leader.as_deref(), &request, wait, throttle).await?;

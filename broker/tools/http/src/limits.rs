@@ -68,5 +68,7 @@ pub(crate) const LOGIN_LIFETIME: Duration = Duration::from_secs(60);
 pub(crate) const PRODUCER_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long the unread part of a batch is used after it was first kept.
 pub(crate) const REMAINDER_LIFETIME: Duration = Duration::from_secs(10);
+/// How long the pages from such a batch reuse the metadata of its topic.
+pub(crate) const METADATA_LIFETIME: Duration = Duration::from_millis(100);
 /// How long requests in progress have to finish after SIGTERM.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);

@@ -2,25 +2,34 @@
 //!
 //! A broker returns whole batches, so without this, each page would fetch, check and skip thousands of records.
 //! A remainder only saves that work: before it is used, the leaders confirm that the caller may read it and that it
-//! has not been trimmed. A recreated topic has another ID. A view has no remainders, because its filter can change.
+//! has not been trimmed. They are asked by topic ID, which a recreated topic does not share. They cannot confirm the
+//! records of a compacted topic or of a view, so those have no remainders. Nor does one outlast an election, which
+//! may truncate the log.
 
 use broker_client::fetch::BatchRecords;
 use tokio::time::Instant;
-use wire::kafka::Uuid;
+use wire::kafka::{Str, Uuid};
 
 use crate::access::Caller;
+use crate::client::Topic;
 use crate::cursor::Cursor;
-use crate::limits::{REMAINDER_BYTES, REMAINDER_LIFETIME, REMAINDERS_MAX};
+use crate::limits::{METADATA_LIFETIME, REMAINDER_BYTES, REMAINDER_LIFETIME, REMAINDERS_MAX};
 use crate::pool::Pool;
 
 /// The remainders of all callers.
-pub(crate) type Remainders = Pool<NextPage, Remainder, REMAINDERS_MAX>;
+#[derive(Default)]
+pub(crate) struct Remainders {
+    pub(crate) batches: Pool<NextPage, Remainder, REMAINDERS_MAX>,
+    /// The recent metadata of their topics by caller and name, which saves a round trip.
+    pub(crate) topics: Pool<(Caller, Str), Topic, REMAINDERS_MAX>,
+}
 
 /// The request that a remainder continues.
 #[derive(PartialEq)]
 pub(crate) struct NextPage {
     pub(crate) caller: Caller,
     pub(crate) topic: Uuid,
+    pub(crate) elections: i64,
     pub(crate) read_committed: bool,
     pub(crate) cursor: Cursor,
 }
@@ -42,14 +51,16 @@ pub(crate) struct OpenBatch {
 
 impl Remainder {
     /// Keeps the remainder for `next`, if its size is worth that.
-    pub(crate) fn keep(mut self, remainders: &Remainders, next: NextPage) {
+    pub(crate) fn keep(mut self, remainders: &Remainders, next: NextPage, topic: &Topic) {
         let (unread, expires_at) = (&mut self.batch.records.unread, &mut self.batch.expires_at);
         if expires_at.is_none() && REMAINDER_BYTES.contains(&unread.unread_bytes()) {
             unread.detach();
             *expires_at = Some(Instant::now() + REMAINDER_LIFETIME);
         }
         if let Some(expires_at) = self.batch.expires_at {
-            remainders.put(next, self, expires_at);
+            let key = (next.caller.clone(), topic.name.clone());
+            remainders.topics.put(key, topic.clone(), topic.requested_at + METADATA_LIFETIME);
+            remainders.batches.put(next, self, expires_at);
         }
     }
 }

@@ -113,7 +113,8 @@ async fn maintain_until_stopped(proxy: &Proxy, certificates: Option<&Certificate
     while timeout(MAINTENANCE_INTERVAL, stopped(proxy)).await.is_err() {
         proxy.brokers.idle.remove_expired();
         proxy.producers.remove_expired();
-        proxy.remainders.remove_expired();
+        proxy.remainders.batches.remove_expired();
+        proxy.remainders.topics.remove_expired();
         let reloaded = certificates.map_or(Ok(false), Certificates::reload);
         match &reloaded {
             Ok(true) => note("reloaded the HTTPS certificate"),

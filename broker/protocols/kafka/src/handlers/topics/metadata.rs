@@ -267,7 +267,7 @@ fn missing_topic(
     }
 }
 
-/// Sets the extensions that tell Corelane's own clients whether a topic is a view, asynchronous or in memory.
+/// Sets the extensions that tell Corelane's own clients whether a topic is a view, asynchronous, in memory or append-only.
 fn add_marks(image: &MetadataImage, entry: &mut MetadataResponseTopic) {
     let found = image.operator_view().find(TopicRef::Id(entry.topic_id), Operation::Describe);
     if let (0, Ok(topic)) = (entry.error_code, found) {
@@ -275,6 +275,7 @@ fn add_marks(image: &MetadataImage, entry: &mut MetadataResponseTopic) {
         entry.is_async = !entry.is_view && image.is_async(topic);
         entry.has_async_replication = !entry.is_view && image.has_async_replication(topic);
         entry.is_in_memory = topic.config.is_in_memory();
+        entry.is_append_only = !entry.is_view && !topic.config.is_compacted();
     }
 }
 
