@@ -256,6 +256,9 @@ fn record_of(fields: &Fields) -> Result<JsonRecord, String> {
 }
 
 fn parse_headers(text: &str) -> Option<Vec<(String, Option<Vec<u8>>)>> {
+    if text == "[]" {
+        return Some(Vec::new());
+    }
     if text.starts_with('{') {
         let members: BTreeMap<String, &RawValue> = serde_json::from_str(text).ok()?;
         return Some(members.into_iter().map(|(name, value)| (name, value_bytes(value.get()))).collect());

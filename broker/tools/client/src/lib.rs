@@ -5,6 +5,7 @@
 //! output format are global. Errors are worded for the user of a command.
 #![forbid(unsafe_code)]
 
+pub mod amqp_messages;
 pub mod args;
 mod assignment;
 pub mod client_properties;

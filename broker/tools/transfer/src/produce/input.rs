@@ -21,28 +21,40 @@ const READ_AHEAD_CHUNKS: usize = 2;
 const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A line reader over the command's input.
-pub(crate) struct Lines<R: Read>(BufReader<R>);
+pub(crate) struct Lines<R: Read> {
+    reader: BufReader<R>,
+    /// The size of the incomplete line at the end of the buffer.
+    partial_bytes: usize,
+}
 
 impl Lines<ReadAhead> {
     /// Starts reading `source` on a background thread. Errors call it `name`. If `may_be_text`, a byte order mark
     /// at its start selects an encoding. In every other case, the input keeps every byte.
     pub(crate) fn spawn(source: impl Read + Send + 'static, name: String, may_be_text: bool) -> Self {
         let decoder = may_be_text.then(StreamDecoder::default);
-        Self(BufReader::with_capacity(CHUNK_BYTES, ReadAhead::spawn(source, name, decoder)))
+        Self::new(ReadAhead::spawn(source, name, decoder))
     }
 
     /// Returns whether the input has paused, which takes a moment to find out.
     pub(crate) fn is_idle(&mut self) -> Result<bool, CliError> {
-        Ok(!self.has_line() && self.0.get_mut().receive()? == Supply::Paused)
+        Ok(!self.has_line() && self.reader.get_mut().receive()? == Supply::Paused)
     }
 }
 
 impl<R: Read> Lines<R> {
+    fn new(source: R) -> Self {
+        Self { reader: BufReader::with_capacity(CHUNK_BYTES, source), partial_bytes: 0 }
+    }
+
     /// Reads the next line, without its terminator, into `line`. Returns `false` at the end of input. An
     /// interrupt also ends the input and discards a partial line.
     pub(crate) fn next(&mut self, line: &mut Vec<u8>) -> Result<bool, CliError> {
         line.clear();
-        let read = self.0.by_ref().take(LINE_BYTES_MAX as u64 + 1).read_until(b'\n', line)?;
+        let refills = !self.has_line();
+        let read = self.reader.by_ref().take(LINE_BYTES_MAX as u64 + 1).read_until(b'\n', line)?;
+        if refills {
+            self.partial_bytes = self.reader.buffer().iter().rev().take_while(|byte| **byte != b'\n').count();
+        }
         if line.len() > LINE_BYTES_MAX {
             return Err(CliError::Usage(format!("a line is longer than {LINE_BYTES_MAX} bytes")));
         }
@@ -59,7 +71,7 @@ impl<R: Read> Lines<R> {
     /// Reads all remaining input unchanged.
     pub(crate) fn read_remaining(&mut self) -> Result<Vec<u8>, CliError> {
         let mut rest = Vec::new();
-        self.0.by_ref().take(LINE_BYTES_MAX as u64 + 1).read_to_end(&mut rest)?;
+        self.reader.by_ref().take(LINE_BYTES_MAX as u64 + 1).read_to_end(&mut rest)?;
         if rest.len() > LINE_BYTES_MAX {
             return Err(CliError::Usage(format!("the input is longer than {LINE_BYTES_MAX} bytes")));
         }
@@ -69,7 +81,7 @@ impl<R: Read> Lines<R> {
 
     /// Returns whether a complete line is already buffered.
     pub(crate) fn has_line(&self) -> bool {
-        self.0.buffer().contains(&b'\n')
+        self.reader.buffer().len() > self.partial_bytes
     }
 }
 
@@ -150,13 +162,13 @@ mod tests {
 
     #[test]
     fn handles_lf_crlf_and_unterminated_last_line() {
-        let mut input = Lines(BufReader::new(&b"a\r\n\nb"[..]));
+        let mut input = Lines::new(&b"a\r\n\nb"[..]);
         let mut line = Vec::new();
         let mut lines = Vec::new();
         while input.next(&mut line).unwrap() {
-            lines.push(line.clone());
+            lines.push((line.clone(), input.has_line()));
         }
-        assert_eq!(lines, [b"a".to_vec(), b"".to_vec(), b"b".to_vec()]);
-        assert_eq!(Lines(BufReader::new(&b"a\r\n\nb\n"[..])).read_remaining().unwrap(), b"a\r\n\nb\n");
+        assert_eq!(lines, [(b"a".to_vec(), true), (b"".to_vec(), false), (b"b".to_vec(), false)]);
+        assert_eq!(Lines::new(&b"a\r\n\nb\n"[..]).read_remaining().unwrap(), b"a\r\n\nb\n");
     }
 }

@@ -3,12 +3,13 @@
 use std::io::{IsTerminal as _, Read as _, stdin};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use broker_client::amqp_messages::{body_of, split};
 use broker_client::error::CliError;
 use broker_client::output::{self, note, pluralize};
 use serde_json::{Value, json};
 use wire_text::Text;
 
-use super::api::{Api, exchange_name};
+use super::api::{Api, exchange_name, parse};
 use super::kinds::{EXCHANGE, QUEUE};
 use super::{Result, table};
 use crate::args::amqp::entities::PublishArgs;
@@ -84,8 +85,8 @@ fn read_body(args: &PublishArgs) -> Result<Vec<u8>> {
 }
 
 /// Prints the messages in a response of the management API, in JSON with one per line.
-pub(super) fn print(api: &mut Api<'_>, messages: Value, args: &ReadArgs) -> Result {
-    let messages = if let Value::Array(messages) = messages { messages } else { Vec::new() };
+pub(super) fn print(api: &mut Api<'_>, response: &[u8], args: &ReadArgs) -> Result {
+    let messages = split(response)?;
     if messages.is_empty() && !output::is_json() {
         // The user may be permitted to read the queue, but not to describe it.
         let target = api.object(&QUEUE, &args.queue.name)?;
@@ -97,12 +98,13 @@ pub(super) fn print(api: &mut Api<'_>, messages: Value, args: &ReadArgs) -> Resu
             _ => note("the queue has no ready messages"),
         }
     }
+    let tree = |text: &&str| parse(text.as_bytes()).unwrap_or_default();
     let size =
-        |it: &Value| it["payload_bytes"].as_u64().unwrap_or(0) + it["properties"].to_string().len() as u64;
+        |it: Value| it["payload_bytes"].as_u64().unwrap_or(0) + it["properties"].to_string().len() as u64;
     // A peek does not report how many messages are left.
     if messages.len() < args.count.into()
-        && messages.last().is_some_and(|last| last["message_count"] != 0)
-        && messages.iter().map(size).sum::<u64>() >= FULL_RESPONSE_BYTES
+        && messages.last().is_some_and(|last| tree(last)["message_count"] != 0)
+        && messages.iter().map(tree).map(size).sum::<u64>() >= FULL_RESPONSE_BYTES
     {
         let count = pluralize(messages.len(), "message");
         note(&format!(
@@ -112,33 +114,25 @@ pub(super) fn print(api: &mut Api<'_>, messages: Value, args: &ReadArgs) -> Resu
     let mut out = Vec::new();
     for (index, message) in messages.into_iter().enumerate() {
         if output::is_json() {
-            serde_json::to_writer(&mut out, &to_json(message)).map_err(std::io::Error::from)?;
+            serde_json::to_writer(&mut out, &to_json(parse(message.as_bytes())?))
+                .map_err(std::io::Error::from)?;
             out.push(b'\n');
         } else if args.raw {
-            out.append(&mut decode_payload(&message)?);
-            out.extend((args.count > 1).then_some(b'\n'));
+            out.extend_from_slice(&body_of(message)?);
+            out.extend_from_slice(if args.count > 1 { "\n" } else { "" }.as_bytes());
         } else {
             out.extend((index > 0).then_some(b'\n'));
-            out.extend_from_slice(render(&message).as_bytes());
+            out.extend_from_slice(render(&parse(message.as_bytes())?, body_of(message)?.len()).as_bytes());
         }
     }
     output::write(&out)
 }
 
-fn decode_payload(message: &Value) -> Result<Vec<u8>> {
-    let payload = message["payload"].as_str().unwrap_or_default();
-    if message["payload_encoding"] != "base64" {
-        return Ok(payload.into());
-    }
-    BASE64_STANDARD.decode(payload).map_err(|error| CliError::Protocol(error.to_string()))
-}
-
-/// Renders the envelope and the properties of a message, followed by its body.
-fn render(message: &Value) -> String {
+/// Renders the envelope and the properties of a message, followed by the `shown` bytes of its body.
+fn render(message: &Value, shown: usize) -> String {
     let mut fields = message["properties"].as_object().cloned().unwrap_or_default();
     let properties: Vec<String> = fields.keys().cloned().collect();
     let size = message["payload_bytes"].as_u64().unwrap_or_default() as usize;
-    let shown = decode_payload(message).map_or(size, |payload| payload.len());
     let summary = [
         Some(bytes(size)),
         (shown < size).then(|| format!("truncated to {shown}")),

@@ -99,8 +99,8 @@ pub(crate) fn protect(api: &mut Api<'_>, name: &str, is_protected: bool) -> Resu
 }
 
 pub(crate) fn peek(api: &mut Api<'_>, args: &ReadArgs, truncate_bytes: Option<u64>) -> Result {
-    let found = fetch_ready(api, &args.queue.name, args.count, truncate_bytes)?;
-    messages::print(api, found, args)
+    let found = fetch_ready_text(api, &args.queue.name, args.count, truncate_bytes)?;
+    messages::print(api, &found, args)
 }
 
 pub(crate) fn get(api: &mut Api<'_>, args: &ReadArgs, requeue: bool, reject: bool) -> Result {
@@ -111,8 +111,8 @@ pub(crate) fn get(api: &mut Api<'_>, args: &ReadArgs, requeue: bool, reject: boo
     };
     let target = api.object(&QUEUE, &args.queue.name)?.join(&["get"]);
     let request = json!({ "count": args.count, "ackmode": ackmode, "encoding": "auto" });
-    let taken = api.post("get messages from", &target, &request)?;
-    messages::print(api, taken, args)
+    let taken = api.send("POST", "get messages from", &target, request.to_string().into())?;
+    messages::print(api, &taken.body, args)
 }
 
 /// Returns up to `count` ready messages that died in the queue `name`, from the queues on its dead-letter route.
@@ -183,9 +183,18 @@ pub(super) fn dead_letter_queue(api: &mut Api<'_>, name: &str) -> Result<Option<
 }
 
 fn fetch_ready(api: &mut Api<'_>, name: &str, count: u16, truncate_bytes: Option<u64>) -> Result<Value> {
+    parse(&fetch_ready_text(api, name, count, truncate_bytes)?)
+}
+
+fn fetch_ready_text(
+    api: &mut Api<'_>,
+    name: &str,
+    count: u16,
+    truncate_bytes: Option<u64>,
+) -> Result<bytes::Bytes> {
     let target = api.object(&QUEUE, name)?.join(&["peek"]).with("count", &count.to_string());
     let truncate = truncate_bytes.map(|bytes| bytes.to_string()).unwrap_or_default();
-    api.get(&target.with("truncate", &truncate))
+    Ok(api.send("GET", "read", &target.with("truncate", &truncate), bytes::Bytes::new())?.body)
 }
 
 /// Describes a message of `queue` as a dead letter, unless it did not die in `source`.
