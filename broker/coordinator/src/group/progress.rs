@@ -117,9 +117,11 @@ impl<T> GroupCoordinator<T> {
 
     /// Returns up to `count` durable offsets of a group whose partitions follow `last`.
     pub fn committed_after(&self, id: &Str, last: Option<&(Str, i32)>, count: usize) -> Vec<CommittedOffset> {
+        // The backlog of a group must not vanish whenever its only member restarts.
+        let classic = self.groups.get(id).map(|group| (group, group.is_forming()));
         let is_subscribed = |topic: &str| match self.consumer_groups.get(id) {
             Some(group) => group.is_reading(topic),
-            None => self.groups.get(id).is_some_and(|group| group.is_subscribed_to(topic)),
+            None => classic.is_some_and(|(group, is_forming)| is_forming || group.is_subscribed_to(topic)),
         };
         let records =
             self.visible_offsets(id).into_iter().flat_map(|offsets| offsets.records_after(id, last));

@@ -106,6 +106,19 @@ fn last_leave_persists_empty_group() {
 }
 
 #[test]
+fn offsets_count_as_read_while_a_restarted_member_waits_for_its_rebalance() {
+    let mut world = World::with(GroupPolicy { initial_rebalance_delay_ms: 3_000, ..GroupPolicy::default() });
+    let is_read = |world: &World| world.coordinator.committed_after(&"g".into(), None, 1)[0].is_subscribed;
+    let (id, _) = world.join_new_member(&Join::new(""));
+    world.advance_time(3_000);
+    world.leave(5, &[(&id, None)]);
+    assert_eq!(world.commit(-1, "", 5), ErrorCode::None);
+    assert!(!is_read(&world));
+    world.join_new_member(&Join::new(""));
+    assert_eq!((&*world.state(), is_read(&world)), ("PreparingRebalance", true));
+}
+
+#[test]
 fn pending_member_can_leave() {
     let mut world = World::new();
     let first = world.join_now(&Join::new(""));

@@ -32,6 +32,12 @@ impl<T> ClassicGroup<T> {
         }
     }
 
+    /// Returns whether the first members wait for their rebalance, so that their subscriptions are not known yet.
+    pub(crate) fn is_forming(&self) -> bool {
+        self.state == GroupState::PreparingRebalance
+            && self.members.values().all(|it| it.assignment.is_empty())
+    }
+
     /// Returns the selected topics to which the members subscribe, including the members that wait for a rebalance. Of a group
     /// whose subscriptions are too large to parse, only the first members count.
     pub(crate) fn topics_among<'a>(&self, selection: &'a TopicSelection) -> Vec<&'a Str> {
