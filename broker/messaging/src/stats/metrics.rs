@@ -133,7 +133,7 @@ reactor::metrics! {
             "AMQP 1.0 links that could not be attached"
             "grows: a client uses a missing address or an unsupported filter, or lacks a permission";
         drain_timeouts: Counter => Amqp Summed "corelane_amqp10_drain_timeouts_total"
-            "drains that ended before the queue had responded, which look like an empty receive to the client"
+            "times that a drain has waited 30 seconds for its queue; without a selector, the client then receives nothing"
             "grows: a queue is unavailable, or a selector is searching a long backlog";
     }
     also {}

@@ -34,6 +34,7 @@ struct Consuming {
     settlements: Rc<LinkState<Receipt>>,
     /// Whether the link's unsettled deliveries have not failed if the client ends it.
     releases_on_close: bool,
+    has_selector: bool,
     cleanup: Cell<Cleanup>,
     drain_requested: Notify,
 }
@@ -75,6 +76,7 @@ async fn attach_to(
         link.accept(Some(node.source), attach.target);
         return Ok(browsing::handler(Rc::clone(link), queue, selector, std::mem::take(cleanup)));
     }
+    let has_selector = node.options.arguments.get(SELECTOR).is_some();
     node.options.arguments.set(COUNTS, true);
     if peer.is_jms && queue.is_jms() {
         // A JMS client releases its prefetched messages on a rollback, so they cannot overtake the failed one.
@@ -121,6 +123,7 @@ async fn attach_to(
         consumer,
         settlements: deliveries.add_link(link.serial(), policy),
         releases_on_close,
+        has_selector,
         cleanup: Cell::new(std::mem::take(cleanup)),
         drain_requested: Notify::new(),
     }))
@@ -162,11 +165,17 @@ impl Consuming {
     }
 
     async fn drain(&self) {
-        let is_complete = self.inbox().drain(self.consumer).await;
-        if !self.link.is_draining() {
-            return;
+        loop {
+            let is_complete = self.inbox().drain(self.consumer).await;
+            if !self.link.is_draining() {
+                return;
+            }
+            self.link.peer().messaging.stats.amqp10.drain_timeouts.add(u64::from(!is_complete));
+            // A search can take any time, and a response would tell the client that no message matches.
+            if is_complete || !self.has_selector {
+                break;
+            }
         }
-        self.link.peer().messaging.stats.amqp10.drain_timeouts.add(u64::from(!is_complete));
         self.inbox().set_credit(self.consumer, 0);
         if self.link.credit() > 0 {
             // A host that still had the credit would send the next message here, and hide it from another drain.

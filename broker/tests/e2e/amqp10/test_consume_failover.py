@@ -135,16 +135,21 @@ class Failover(ConsumeTest):
 class UnavailableQueue(ConsumeTest):
     nodes = 3
 
-    def test_drain_times_out_and_leaves_the_link_usable(self):
+    def test_drain_times_out_unless_it_has_a_selector(self):
         self.broker.cli("topic", "create", topic := self.unique(), "--partitions", 1, "--replication-factor", 1)
+        searched = self.declare(self.unique(), source=topic)
         queue, host = self.filled(1, source=topic), leader_of(self.broker, topic)
         gateway = next(node for node in self.broker.nodes if node is not host)
         receiver = self.session(gateway).receiver(queue)
         receiver.connection.socket.settimeout(DRAIN_TIMEOUT + TIMEOUT)
+        searching = self.session(gateway).receiver(source(searched, filter=selector("missing IS NULL")))
         host.kill()
+        searching.flow(1, drain=True)
         started = time.monotonic()
         self.assertEqual(receiver.drain(), [])
         self.assertGreater(time.monotonic() - started, DRAIN_TIMEOUT - 1)
+        self.eventually(lambda: gateway.metric("corelane_amqp10_drain_timeouts_total") == 2)
         self.broker.start()
         self.assertEqual(receiver.bodies(1), [0])
-        self.assertEqual(gateway.metric("corelane_amqp10_drain_timeouts_total"), 1)
+        searching.wait(lambda: searching.credit <= 0 and not searching.partial)
+        self.assertEqual(bodies(searching.deliveries), [0])
