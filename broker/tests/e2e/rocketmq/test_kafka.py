@@ -15,7 +15,7 @@ from rocketmq_harness import RocketMqTest
 class ToKafka(RocketMqTest):
     def test_message_becomes_a_plain_record(self):
         body, properties = b"order " * 1000, {"TAGS": "paid", "KEYS": "a b", "UNIQ_KEY": "ID", "région": "été"}
-        properties |= {"__SHARDINGKEY": "customer", "x-delay": "60000"}
+        properties |= {"__SHARDINGKEY": "customer", "x-delay": "60000", "amqp": "forged"}
         client, before = self.client(), remoting.now_ms()
         fields = dict(queue=1, sysFlag=remoting.COMPRESSED, flag=7, bornTimestamp=1234)
         client.send(self.create_topic(queues=2), zlib.compress(body), properties, **fields).ok()
@@ -24,6 +24,7 @@ class ToKafka(RocketMqTest):
         self.assertGreater(record.timestamp()[1], before - 1000)
         expected = {"x-tag": "paid", "x-keys": "a b", "x-msg-id": "ID", "région": "été", "__SHARDINGKEY": "customer"}
         expected |= {"rocketmq.x-delay": "60000", "rocketmq": "1,7,1234,0,%s:%d" % client.socket.getsockname()}
+        expected |= {"rocketmq.amqp": "forged"}
         self.assertEqual({name: value.decode() for name, value in record.headers()}, expected)
 
         self.kafka_send(self.topic, record.value(), key=record.key(), headers=record.headers())

@@ -4,6 +4,7 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
+use testkit::faults::Faults;
 use testkit::{Broker, eventually, program};
 
 use super::{BackgroundCommand, Client};
@@ -186,14 +187,16 @@ fn group_commands_handle_share_groups() {
 
 #[test]
 fn exit_waits_for_the_queues_that_joining_creates() {
-    let broker = Broker::spawn(&[]);
+    let faults = Faults::none();
+    let broker = Broker::spawn_in(None, &faults.env(), &["cores=1"]);
     for topic in ["old", "new"] {
         broker.text(&format!("topic create {topic}"));
     }
     broker.produce("new", "a:1\n");
     broker.text("queue create workers --topic old");
     broker.text("config set --group workers share.auto.offset.reset=earliest");
-    // The first assignment has only the queue that exists.
+    // The first assignment has only the queue that exists, and creating the other takes longer than the idle second.
+    faults.set(&["write * HELD=1100 after=2 times=1"]);
     assert_eq!(broker.text("consume old new --share-group workers --exit"), "1\n");
 }
 
