@@ -444,6 +444,8 @@ fn acls_are_copied_in_one_direction_and_only_for_mirrors() {
 #[test]
 fn mirror_overrides_retention_only_while_a_user_has_set_it() {
     let pair = Pair::start(&[], &[]);
+    // The link compares the settings of `t` with those of the topic before it.
+    pair.old.ok("topic create s -c retention.ms=604800000");
     pair.old.ok("topic create t -c retention.ms=604800000");
     pair.link("");
     let overrides = || pair.new.attempt("config get --topic t").unwrap_or_default();

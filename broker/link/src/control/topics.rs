@@ -86,8 +86,9 @@ pub(super) async fn synchronize(
     };
     let wanted: Vec<_> = topics.iter().filter(is_wanted).map(|(name, _)| name).collect();
     for chunk in wanted.chunks(ITEMS_PER_REQUEST) {
+        let results = describe(source, chunk).await?;
         let (mut names, mut changes, mut unchanged) = (Vec::new(), Vec::new(), None);
-        for described in &describe(source, chunk).await? {
+        for described in &results {
             let Some((name, topic)) = topics.get_key_value(&described.resource_name) else { continue };
             if let Err(error) = check(described.error_code, || "read the topic's settings".to_owned()) {
                 problems.insert(name.clone(), error.to_string());
@@ -106,12 +107,15 @@ pub(super) async fn synchronize(
             }
             let local =
                 link.mirrors.get(name.as_str()).and_then(|mirror| image.topic_by_id(&Uuid(mirror.topic)));
-            // Most topics have the same settings as the one before them.
-            let inputs = (local.map(|local| &*local.overrides), &described.configs);
-            let settings = if unchanged == Some(inputs) {
+            // Most topics have the same settings as the one before them, apart from the name of their source.
+            let overrides = local.map(|local| &*local.overrides);
+            let compared = overrides
+                .map(|all| Vec::from_iter(all.iter().filter(|(key, _)| key.as_str() != MIRROR_SOURCE)));
+            let inputs = (compared, &described.configs);
+            let settings = if unchanged.as_ref() == Some(&inputs) {
                 Vec::new()
             } else {
-                changed_settings(context, inputs.0, described)
+                changed_settings(context, overrides, described)
             };
             unchanged = settings.is_empty().then_some(inputs);
             // Two links in opposite directions would otherwise copy each other's mirrors without end.
