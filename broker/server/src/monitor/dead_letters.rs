@@ -58,13 +58,14 @@ impl DeadLetterTopics {
             *sum = (sum.0.min(it.since_ms), sum.1 + it.count);
         })
         .await;
-        yielding::for_each(&scan.traffic, |(id, traffic)| {
-            if image.topic_by_id(id).is_some_and(|topic| is_watched(&image, topic)) {
-                let growth = self.growth.entry(*id).or_insert(previous.get(id).copied().unwrap_or_default());
-                if let Some((since_ms, count)) = growth.observe(traffic.records_in, now_ms, after_ms) {
-                    let both = found.entry(*id).or_insert((now_ms, 0));
-                    *both = (both.0.min(since_ms), both.1.max(count));
-                }
+        yielding::for_each(&self.topics, |(id, _)| {
+            let Ok(index) = scan.traffic.binary_search_by_key(id, |(topic, _)| *topic) else { return };
+            let growth = self.growth.entry(*id).or_insert(previous.get(id).copied().unwrap_or_default());
+            if let Some((since_ms, count)) =
+                growth.observe(scan.traffic[index].1.records_in, now_ms, after_ms)
+            {
+                let both = found.entry(*id).or_insert((now_ms, 0));
+                *both = (both.0.min(since_ms), both.1.max(count));
             }
         })
         .await;

@@ -2,17 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use broker_config::group::{FUNCTION_GROUP_SUFFIX, POP_METADATA_PREFIX, REDRIVE_GROUP_SUFFIX};
 use broker_coordinator::runtime::GroupRuntime;
 use broker_coordinator::{
     BROADCAST_MEMBER, CommittedOffset, DepartureReason, MIRRORED_LEADER_EPOCH, Membership, PUSH_MEMBER,
 };
-use broker_metadata::image::MetadataImage;
+use broker_metadata::image::{MetadataImage, Topic};
 use broker_operations::groups::Lag;
 use broker_shard::PartitionId;
 use serde_json::Value;
-use wire::kafka::Str;
+use wire::kafka::{Str, Uuid};
 
 use super::watch::{GroupSummary, GroupWatch, PartitionWatch};
 use crate::context::Context;
@@ -105,7 +106,13 @@ impl Group {
                 })
                 .ok()?;
             last = page.last().filter(|_| page.len() == LAG_BATCH_PARTITIONS).map(|it| it.partition.clone());
-            yielding::for_each(page, |offset| group.add_committed(&image, &watch, offset)).await;
+            let mut topic = None::<&Arc<Topic>>;
+            yielding::for_each(page, |offset| {
+                let name = &offset.partition.0;
+                topic = topic.filter(|topic| topic.name == *name).or_else(|| image.topic(name));
+                group.add_committed(&image, &watch, topic.map(Arc::as_ref), offset);
+            })
+            .await;
             if last.is_none() {
                 break;
             }
@@ -143,16 +150,16 @@ impl Group {
         let mut lags = Vec::<Lag>::new();
         yielding::for_each(&self.partitions, |((topic, index), partition)| {
             let lag = Lag {
-                topic: topic.to_string(),
+                topic: String::new(),
                 partition: by_partition.then_some(*index),
                 end: partition.current.filter(|_| by_partition).map(|it| it.end),
                 messages: partition.current.map(|it| it.messages()),
                 seconds: partition.current.map(|it| it.age_ms() / 1_000),
                 committed_at_ms: partition.committed.map(|(_, at_ms)| at_ms),
             };
-            match lags.pop_if(|last| !by_partition && last.topic == lag.topic) {
-                Some(last) => lags.extend(Lag::sum(&[last, lag])),
-                None => lags.push(lag),
+            match lags.last_mut().filter(|last| !by_partition && last.topic == topic.as_str()) {
+                Some(last) => last.add(&lag),
+                None => lags.push(Lag { topic: topic.to_string(), ..lag }),
             }
         })
         .await;
@@ -169,7 +176,13 @@ impl Group {
         GroupWatch { partitions, summary: self.summary }
     }
 
-    fn add_committed(&mut self, image: &MetadataImage, watch: &GroupWatch, offset: CommittedOffset) {
+    fn add_committed(
+        &mut self,
+        image: &MetadataImage,
+        watch: &GroupWatch,
+        topic: Option<&Topic>,
+        offset: CommittedOffset,
+    ) {
         let CommittedOffset { partition: key, value, is_subscribed } = offset;
         // RocketMQ stores the lock of a queue with the offset -1 until the first commit.
         if value.offset < 0 {
@@ -192,7 +205,7 @@ impl Group {
             }
         }
         self.last_commit_ms = self.last_commit_ms.max(Some(value.commit_timestamp));
-        if let Some(partition) = self.partition(image, watch, key) {
+        if let Some(partition) = topic.and_then(|topic| self.partition(image, watch, topic, key.1)) {
             partition.committed = Some((value.offset, value.commit_timestamp));
             partition.is_subscribed = is_subscribed;
         }
@@ -202,12 +215,16 @@ impl Group {
         let (is_rocketmq, mut subscribed) = (self.membership.is_rocketmq, BTreeSet::new());
         for member in 0..self.membership.members.len() {
             for mut assigned in (self.membership.members[member].assignment)() {
+                let Some(topic) = image.topic(&assigned.topic) else {
+                    reactor::yield_if_needed().await;
+                    continue;
+                };
                 // RocketMQ's consumers do not report how they have divided the queues.
                 if is_rocketmq && subscribed.insert(assigned.topic.clone()) {
-                    assigned.partitions = (0..partition_count(image, &assigned.topic)).collect();
+                    assigned.partitions = (0..partition_count(image, topic)).collect();
                 }
                 for index in assigned.partitions {
-                    if let Some(partition) = self.partition(image, watch, (assigned.topic.clone(), index)) {
+                    if let Some(partition) = self.partition(image, watch, topic, index) {
                         (partition.member, partition.is_subscribed) =
                             ((!is_rocketmq).then_some(member), true);
                     }
@@ -228,7 +245,7 @@ impl Group {
         }
         yielding::for_each(watch.partitions.keys(), |id| {
             if let Some(topic) = image.topic_by_id(&id.topic) {
-                self.partition(image, watch, (topic.name.clone(), id.index));
+                self.partition(image, watch, topic, id.index);
             }
         })
         .await;
@@ -236,14 +253,23 @@ impl Group {
 
     /// Adds the other partitions of the group's topics, such as those that were empty or did not exist while it ran.
     async fn complete_topics(&mut self, image: &MetadataImage, watch: &GroupWatch) {
-        let mut subscribed = BTreeMap::<Str, bool>::new();
-        yielding::for_each(&self.partitions, |((topic, _), partition)| {
-            *subscribed.entry(topic.clone()).or_default() |= partition.is_subscribed;
+        // Each topic has the number of its partitions, and of those that are subscribed.
+        let mut topics = Vec::<(Uuid, i32, i32)>::new();
+        yielding::for_each(self.partitions.values(), |partition| {
+            let id = partition.id.topic;
+            let (_, count, subscribed) = topics.pop_if(|last| last.0 == id).unwrap_or((id, 0, 0));
+            topics.push((id, count + 1, subscribed + i32::from(partition.is_subscribed)));
         })
         .await;
-        for (topic, is_subscribed) in subscribed {
-            yielding::for_each(0..partition_count(image, &topic), |index| {
-                if let Some(partition) = self.partition(image, watch, (topic.clone(), index)) {
+        for (id, count, subscribed) in topics {
+            reactor::yield_if_needed().await;
+            let Some(topic) = image.topic_by_id(&id) else { continue };
+            let (total, is_subscribed) = (partition_count(image, topic), subscribed > 0);
+            if count == total && (!is_subscribed || subscribed == total) {
+                continue;
+            }
+            yielding::for_each(0..total, |index| {
+                if let Some(partition) = self.partition(image, watch, topic, index) {
                     partition.is_subscribed = is_subscribed;
                 }
             })
@@ -256,12 +282,12 @@ impl Group {
         &mut self,
         image: &MetadataImage,
         watch: &GroupWatch,
-        key: (Str, i32),
+        topic: &Topic,
+        index: i32,
     ) -> Option<&mut Partition> {
-        let topic = image.topic(&key.0)?;
-        image.source_of(topic).partition(key.1)?;
-        let id = PartitionId { topic: topic.id, index: key.1 };
-        Some(self.partitions.entry((topic.name.clone(), key.1)).or_insert_with(|| Partition {
+        image.source_of(topic).partition(index)?;
+        let id = PartitionId { topic: topic.id, index };
+        Some(self.partitions.entry((topic.name.clone(), index)).or_insert_with(|| Partition {
             id,
             committed: None,
             member: None,
@@ -275,6 +301,6 @@ impl Group {
     }
 }
 
-fn partition_count(image: &MetadataImage, name: &str) -> i32 {
-    image.topic(name).map_or(0, |topic| image.source_of(topic).partitions.len() as i32)
+fn partition_count(image: &MetadataImage, topic: &Topic) -> i32 {
+    image.source_of(topic).partitions.len() as i32
 }
