@@ -115,7 +115,7 @@ pub const RESTORED_READERS: Gate = Gate {
 pub const SINGLE_REDRIVES: Gate =
     Gate { version: 28, feature: "Reviving a single record", is_used_by: |_| false };
 
-/// The call that asks a shard for the sums of its AMQP queues.
+/// The calls that ask a shard for the sums of its AMQP queues, and for reports that take no read.
 pub const QUEUE_SUMS: Gate =
     Gate { version: 28, feature: "Summing queues on their shards", is_used_by: |_| false };
 

@@ -282,6 +282,7 @@ fn statistics_requests_keep_their_format() {
         stats::Request::Resources,
         stats::Request::IsClaimed(("/".to_owned(), "id".to_owned())),
         stats::Request::QueueSums(true),
+        stats::Request::QueueFigures(vec![PART]),
     ];
     assert_variants!("stats_request", requests);
 }
