@@ -108,7 +108,7 @@ pub(crate) const FETCH_POSITIONS_MAX: usize = 1_024;
 /// How many of them fit in the per-connection allowance.
 pub(crate) const FETCH_POSITIONS_UNCHARGED: usize = 10;
 /// The memory for each of them.
-pub(crate) const FETCH_POSITION_BYTES: usize = 104;
+pub(crate) const FETCH_POSITION_BYTES: usize = 136;
 /// The interval at which a connection also records the offsets of fetches that return nothing.
 pub(crate) const FETCH_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// A consumer that sends no fetch for this long has stopped fetching.
