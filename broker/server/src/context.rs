@@ -214,6 +214,11 @@ impl Context {
         self.on_shard_uncounted(target, work).await
     }
 
+    /// Returns whether `address` is another shard of this node.
+    pub fn is_sibling(&self, address: ShardAddress) -> bool {
+        address.node == self.address().node && address.shard != self.mesh.local_shard()
+    }
+
     /// Like [`Self::on_shard`], but cancels `work` if the returned future is dropped.
     pub async fn on_shard_cancelable<T, F, Fut>(
         self: &Rc<Self>,

@@ -36,16 +36,8 @@ impl Notify {
 
     /// Wakes all current waiters.
     pub fn notify_all(&self) {
-        let mut wakers = Vec::new();
-        {
-            let mut state = self.state.borrow_mut();
-            while let Some(waker) = state.waiters.notify_first() {
-                wakers.push(waker);
-            }
-        }
-        for waker in wakers {
-            waker.wake();
-        }
+        // A waker only schedules its task, so no waiter is added meanwhile.
+        while self.notify_one_waiting() {}
     }
 
     /// Wakes the oldest waiter. If there is none, stores a permit so that the next wait completes

@@ -1,11 +1,12 @@
 //! One end of a session: sends items in numbered batches, and recognizes repeated batches from the other end.
 //!
 //! One batch is in flight at a time, so the items that are added meanwhile form the next one. Between nodes, a batch
-//! is repeated unchanged until it is accepted or the session times out. Within a node, calls are never lost, and no
-//! timer is used.
+//! is repeated unchanged until it is accepted or the session times out. Within a node, calls are never lost, and a
+//! response is read only when it is needed, which saves a wake-up.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
+use std::pin::pin;
 
 use broker_config::ids::ShardAddress;
 use broker_server::rpc::{self, Request};
@@ -28,6 +29,8 @@ pub(crate) struct Endpoint<T> {
     unsent: RefCell<VecDeque<(T, Option<Permit>)>>,
     changed: Notify,
     is_sending: Cell<bool>,
+    /// Whether a task waits for the arrival of an item.
+    is_awaited: Cell<bool>,
     received_batches: Cell<u64>,
     is_ended: Cell<bool>,
     has_timed_out: Cell<bool>,
@@ -41,6 +44,7 @@ impl<T: Clone> Endpoint<T> {
             unsent: RefCell::default(),
             changed: Notify::new(),
             is_sending: Cell::new(false),
+            is_awaited: Cell::new(false),
             received_batches: Cell::new(0),
             is_ended: Cell::new(false),
             has_timed_out: Cell::new(false),
@@ -52,12 +56,18 @@ impl<T: Clone> Endpoint<T> {
         self.send_with_permit(item, None);
     }
 
-    /// Like [`Self::send`], and keeps `permit` until the item has arrived.
+    /// Like [`Self::send`], and keeps `permit` until the item is known to have arrived.
     pub(crate) fn send_with_permit(&self, item: T, permit: Option<Permit>) {
         if !self.is_ended.get() {
             self.unsent.borrow_mut().push_back((item, permit));
             self.changed.notify_one_waiting();
         }
+    }
+
+    /// Like [`Self::send_with_permit`], but releases `permit` without any delay.
+    pub(crate) fn send_awaited(&self, item: T, permit: Option<Permit>) {
+        self.is_awaited.set(true);
+        self.send_with_permit(item, permit);
     }
 
     /// Returns whether a batch from the peer is new, and if so counts it as received.
@@ -98,13 +108,12 @@ impl<T: Clone> Endpoint<T> {
     ) {
         let mut permits = Vec::new();
         for sequence in 0.. {
-            while self.unsent.borrow().is_empty() {
-                if self.is_ended.get() {
-                    return;
-                }
-                self.changed.notified().await;
+            self.wait_for_work().await;
+            if self.is_ended.get() {
+                return;
             }
             let items = self.next_batch(&mut permits);
+            let is_awaited = self.unsent.borrow().is_empty() && self.is_awaited.take();
             self.is_sending.set(true);
             let is_open = if self.is_remote && is_injected(InjectedBug::SessionBatchNotRetried) {
                 let request = wrap(Batch { session, sequence, items });
@@ -114,7 +123,13 @@ impl<T: Clone> Endpoint<T> {
                 self.call_repeatedly(messaging, request).await.is_some_and(is_accepted)
             } else {
                 let request = wrap(Batch { session, sequence, items });
-                rpc::call(&messaging.context, self.peer, request).await.is_some_and(is_accepted)
+                let call = pin!(rpc::call(&messaging.context, self.peer, request));
+                let response = if messaging.context.is_sibling(self.peer) && !is_awaited {
+                    rpc::unhurried(call, self.wait_for_work()).await
+                } else {
+                    call.await
+                };
+                response.is_some_and(is_accepted)
             };
             self.is_sending.set(false);
             permits.clear();
@@ -146,6 +161,13 @@ impl<T: Clone> Endpoint<T> {
             .inspect_err(|_| self.has_timed_out.set(true))
             .ok()
             .flatten()
+    }
+
+    /// Waits until there is an unsent item, or the endpoint is ended.
+    async fn wait_for_work(&self) {
+        while self.unsent.borrow().is_empty() && !self.is_ended.get() {
+            self.changed.notified().await;
+        }
     }
 
     fn next_batch(&self, permits: &mut Vec<Permit>) -> Vec<T> {

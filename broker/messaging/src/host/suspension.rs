@@ -90,10 +90,7 @@ impl Host {
         for subscriber in self.state.borrow().subscribers.values() {
             in_flight.entry(subscriber.gateway()).or_insert_with(|| {
                 let arrival = Semaphore::new(1);
-                subscriber
-                    .session
-                    .endpoint
-                    .send_with_permit(Event::Idle(subscriber.id), arrival.try_acquire(1));
+                subscriber.session.endpoint.send_awaited(Event::Idle(subscriber.id), arrival.try_acquire(1));
                 arrival
             });
         }

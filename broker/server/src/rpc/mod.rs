@@ -15,6 +15,7 @@ mod encoding;
 mod fan_out;
 mod lanes;
 mod service;
+mod unhurried;
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -34,6 +35,7 @@ pub use core_service::CoreService;
 pub use encoding::Message;
 pub(crate) use lanes::serve_peers;
 pub use service::{Request, Service, Services, Serving};
+pub use unhurried::unhurried;
 
 /// Something that one shard leads at a time, such as a partition.
 #[allow(async_fn_in_trait, reason = "the future never leaves its shard")]

@@ -6,6 +6,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
+use std::pin::pin;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use broker_ledger::Budget;
 use broker_messaging::mqtt::Fence;
 use broker_messaging::publish::fences::Generation;
 use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
-use broker_server::rpc::HasLeader;
+use broker_server::rpc::{self, HasLeader};
 use futures_channel::oneshot;
 use reactor::sync::{Notify, Semaphore};
 use reactor::{Instant, YieldBudget};
@@ -211,12 +212,12 @@ impl Channel {
     async fn send_commands(self: Rc<Self>, mqtt: Rc<Mqtt>) {
         let mut budget = YieldBudget::every(ITEMS_PER_YIELD);
         loop {
-            while self.resolved.get() == self.submitted.get() {
-                self.has_commands.notified().await;
-            }
+            self.wait_for_command(self.resolved.get()).await;
             let (batch, mut waiters) = self.next_batch();
             let mut pauses_at = None;
-            let (replies, otherwise) = if let Some(mut replies) = self.send_batch(&mqtt, &batch).await {
+            let is_awaited = waiters.iter().any(|waiter| !matches!(waiter, Waiter::None));
+            let sent = self.send_batch(&mqtt, &batch, is_awaited).await;
+            let (replies, otherwise) = if let Some(mut replies) = sent {
                 mqtt.block_where_full(self.partition, &batch, &mut replies);
                 pauses_at = self.postpone(&batch, &replies, &mut waiters).then(|| self.submitted.get());
                 (replies, Reply::Done)
@@ -248,13 +249,15 @@ impl Channel {
                 budget.step().await;
             }
             if let Some(submitted) = pauses_at {
-                let new_command = async {
-                    while self.submitted.get() == submitted {
-                        self.has_commands.notified().await;
-                    }
-                };
-                let _ = reactor::timeout(POSTPONED_DELAY, new_command).await;
+                let _ = reactor::timeout(POSTPONED_DELAY, self.wait_for_command(submitted)).await;
             }
+        }
+    }
+
+    /// Waits until the command with this number has been submitted.
+    async fn wait_for_command(&self, number: u64) {
+        while self.submitted.get() == number {
+            self.has_commands.notified().await;
         }
     }
 
@@ -299,15 +302,27 @@ impl Channel {
         !has_progressed && kept == 0
     }
 
-    /// Returns the replies to a batch, or `None` if no coordinator has responded in time.
-    async fn send_batch(&self, mqtt: &Mqtt, batch: &Arc<CommandBatch>) -> Option<Vec<(u64, Reply)>> {
+    /// Returns the replies to a batch, or `None` if no coordinator has responded in time. Unless a command
+    /// `is_awaited`, they are needed only for the next batch.
+    async fn send_batch(
+        &self,
+        mqtt: &Mqtt,
+        batch: &Arc<CommandBatch>,
+        is_awaited: bool,
+    ) -> Option<Vec<(u64, Reply)>> {
         let image = mqtt.messaging.context.shard.image();
         let partition = image.topic(MQTT_SESSIONS_TOPIC).and_then(|topic| topic.partition(self.partition));
         let first_epoch = partition.map_or(0, |partition| partition.leader_epoch.0);
         drop(image);
         let request = || Request::Submit { batch: Arc::clone(batch), first_epoch };
         self.unanswered_since.set(Some(reactor::now()));
-        let response = mqtt.call_coordinator(self.partition, request).await;
+        let (context, call) = (&mqtt.messaging.context, pin!(mqtt.call_coordinator(self.partition, request)));
+        let leader = || (MQTT_SESSIONS_TOPIC, self.partition).leader(context);
+        let response = if !is_awaited && leader().is_some_and(|leader| context.is_sibling(leader.address)) {
+            rpc::unhurried(call, self.wait_for_command(batch.first + batch.commands.len() as u64)).await
+        } else {
+            call.await
+        };
         self.unanswered_since.set(None);
         let Response::Submitted(submitted) = response? else { return None };
         self.outstanding.set(submitted.outstanding);
