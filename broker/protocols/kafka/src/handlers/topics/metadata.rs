@@ -267,7 +267,7 @@ fn missing_topic(
     }
 }
 
-/// Sets the extensions that tell Corelane's own clients whether a topic is a view, asynchronous, in memory or append-only.
+/// Sets the extensions that tell Corelane's own clients what kind of topic this is, such as a view.
 fn add_marks(image: &MetadataImage, entry: &mut MetadataResponseTopic) {
     let found = image.operator_view().find(TopicRef::Id(entry.topic_id), Operation::Describe);
     if let (0, Ok(topic)) = (entry.error_code, found) {
