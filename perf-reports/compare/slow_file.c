@@ -47,7 +47,13 @@ static long long now_ns(void) {
 }
 
 static void *read_limits(void *unused) {
-  for (long long limit; scanf("%lld", &limit) == 1;) bytes_per_s = limit;
+  for (long long limit; scanf("%lld", &limit) == 1;) {
+    // On a virtual machine, the first use of a page can take a third of the time that its write is allowed.
+    if (madvise(contents, file_bytes, MADV_POPULATE_WRITE)) exit(1);
+    bytes_per_s = limit;
+    puts("limited");
+    fflush(stdout);
+  }
   return unused;
 }
 
@@ -106,9 +112,10 @@ static void handle(const struct fuse_in_header *request) {
   } else if (request->opcode == FUSE_WRITE) {
     const struct fuse_write_in *in = body;
     struct fuse_write_out out = {.size = within_file(in->offset, in->size)};
+    long long due_ns = completion_ns(out.size);
     memcpy(contents + in->offset, in + 1, out.size);
     if (is_parallel) {
-      delayed[delayed_tail++ % DELAYED_MAX] = (struct delayed_write){*request, out, completion_ns(out.size)};
+      delayed[delayed_tail++ % DELAYED_MAX] = (struct delayed_write){*request, out, due_ns};
     } else {
       respond(request, 0, &out, sizeof out);
     }

@@ -49,6 +49,8 @@ class SlowDisk(contextlib.ExitStack):
     def limit_bandwidth(self) -> None:
         """Limits the bandwidth of a parallel device, and its share of dirty pages."""
         print(LIMIT_MB_S * 10**6, file=self.server.stdin, flush=True)
+        if self.server.stdout.readline() != "limited\n":
+            raise PeerError(f"cannot limit the slow device, which needs {SIZE_BYTES >> 30} GiB of memory")
         settings = pathlib.Path(f"/sys/block/{host.Device(self.directory).name}/bdi")
         # These settings outlive the mount. Restoring the ratio also restores max_bytes.
         for name in "max_ratio_fine", "strict_limit":
