@@ -18,9 +18,10 @@ from .peer import PeerError
 SIZE_BYTES = 4 << 30
 FLUSH_US = 1000
 CALIBRATION_MIB = 128
-LIMIT_MB_S = 100
+# At twice this, Kafka and its clients can run out of CPU time first on two cores.
+LIMIT_MB_S = 50
 # By default, Linux would let a whole sample remain dirty, and a broker that does not sync would never meet the limit.
-DIRTY_BYTES_MAX = 64 << 20
+DIRTY_BYTES_MAX = 32 << 20
 
 
 class SlowDisk(contextlib.ExitStack):

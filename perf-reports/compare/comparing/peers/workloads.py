@@ -310,7 +310,7 @@ WORKLOADS = [
         "saturated-disk",
         f"Four Java producers with default settings, and a disk that writes {LIMIT_MB_S} MB/s",
         4,
-        1_500_000,
+        800_000,
         deployment=SATURATED_DISK,
     ),
     java_producers(
