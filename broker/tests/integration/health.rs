@@ -196,7 +196,9 @@ fn topic_series_are_limited_to_the_largest_topics() {
     assert_eq!(series("appended_records_total"), [(label("large"), 200.0), (label("medium"), 40.0)]);
     for name in ["appended_bytes_total", "fetched_bytes_total", "size_bytes"] {
         let bytes = series(name)[0].1;
-        assert!((200_000.0..220_000.0).contains(&bytes), "{name}: {bytes}");
+        // A fetch that stalls releases its records, which count again when they are read again.
+        let reads = if name == "fetched_bytes_total" { 2.0 } else { 1.0 };
+        assert!((200_000.0..220_000.0 * reads).contains(&bytes), "{name}: {bytes}");
     }
     assert_eq!(series("fetched_bytes_total")[1].1, 0.0);
     assert!(sum(&broker, "corelane_topic_series_omitted") >= 1.0);

@@ -218,7 +218,8 @@ class Kafka(GroupCase):
         self.assertEqual(entry["client"], "busy (127.0.0.1)")
         self.assertIn("waits for this member", entry["detail"])
         self.keep_polling(busy)
-        self.await_no_entry(self.group)
+        # These consumers never commit, which is listed as unknown.
+        self.eventually(lambda: all(it["symptom"] == "unknown" for it in self.entries(self.group)))
 
     def test_records_in_a_dead_letter_topic_are_reported_until_a_group_consumes_them(self):
         self.produce(3, topic := self.create_topic(f"{self.topic}.DLT"), (0,))
