@@ -14,6 +14,7 @@ mod cluster;
 mod handshake;
 mod refusals;
 mod upgrade;
+mod version_28;
 
 use std::fs;
 use std::path::Path;
@@ -32,7 +33,7 @@ use testkit::{Broker, Cli, eventually, free_port, metrics};
 
 /// The version and the CRC-32C of each fixture. To record one, add the version of this build and run:
 /// `UPDATE_GOLDEN=1 cargo test --workspace --test integration recorded_`
-const FIXTURES: [(&str, u32); 1] = [("0.1.0", 0x7e1a_e0b1)];
+const FIXTURES: [(&str, u32); 2] = [("0.1.0", 0x7e1a_e0b1), ("0.2.0", 0x8327_2746)];
 
 const TOPIC: &str = "orders";
 const PARTITIONS: i32 = 2;
@@ -118,9 +119,11 @@ fn recorded_data_and_backups_are_read() {
             "A failure below means that this build cannot read the data of {version}; see CONTRIBUTING.md."
         );
         check_backups(dir.path());
-        check(dir.path());
+        let node = check(dir.path());
         if version == "0.1.0" {
-            Node::start(dir.path(), "data").cli.ok_with_input("produce empty -H x-delay=5000", "ordinary");
+            node.cli.ok_with_input("produce empty -H x-delay=5000", "ordinary");
+        } else {
+            version_28::check(&node.cli);
         }
         cluster::check(dir.path());
     }
@@ -130,7 +133,7 @@ fn recorded_data_and_backups_are_read() {
 fn generated_data_dir_opens_with_all_data() {
     let dir = tempfile::tempdir().unwrap();
     generate(dir.path());
-    check(dir.path());
+    version_28::check(&check(dir.path()).cli);
 }
 
 /// A broker with an MQTT listener, whose data and bucket are in one directory.
@@ -142,8 +145,12 @@ struct Node {
 
 impl Node {
     fn start(dir: &Path, data: &str) -> Self {
+        Self::start_with(dir, data, "")
+    }
+
+    fn start_with(dir: &Path, data: &str, more_listeners: &str) -> Self {
         let (port, mqtt_port) = (free_port(), free_port());
-        let listeners = format!("listeners=PLAINTEXT://127.0.0.1:{port},MQTT://127.0.0.1:{mqtt_port}");
+        let listeners = format!("listeners=PLAINTEXT://127.0.0.1:{port},MQTT://127.0.0.1:{mqtt_port}{more_listeners}");
         let bucket = format!("remote.log.storage.url=file://{}/backups", dir.display());
         let settings = [&[listeners.as_str(), &bucket], &SETTINGS[..]].concat();
         let broker = Broker::launch(port, Some(&dir.join(data)), &[], &settings);
@@ -169,7 +176,8 @@ impl Node {
 /// segments, and leaves the rest in the commit logs.
 fn generate(dir: &Path) {
     fs::create_dir(dir.join("backups")).unwrap();
-    let mut node = Node::start(dir, "data");
+    let stomp_port = free_port();
+    let mut node = Node::start_with(dir, "data", &format!(",STOMP://127.0.0.1:{stomp_port}"));
     let (cli, password) = (node.cli.clone(), dir.join("password"));
     fs::write(&password, "guest").unwrap();
     cli.ok(&format!("user create guest --password-file {}", password.display()));
@@ -205,6 +213,7 @@ fn generate(dir: &Path) {
     assert_eq!(cli.ok("consume jobs --share-group workers --count 2"), "a\nb\n");
     assert_eq!(node.take_mail(1), "x");
     node.connect("device", true).call(&Packet::publish(QOS_1, 1, "meters/1", "queued"), PUBACK);
+    version_28::write(&cli, stomp_port, dir);
     fs::write(dir.join("definitions.json"), cli.ok("backup export")).unwrap();
     cli.ok("backup create --cluster");
     node.broker.kill();
@@ -248,7 +257,7 @@ fn write_transactions(node: &Node) {
 }
 
 /// Opens what [`generate`] has written to `dir`, and reads all of it back.
-fn check(dir: &Path) {
+fn check(dir: &Path) -> Node {
     let mut node = Node::start(dir, "data");
     let cli = node.cli.clone();
     check_definitions(&cli, dir);
@@ -284,6 +293,7 @@ fn check(dir: &Path) {
     assert_eq!(cli.ok("consume readings --exit --format %k,%v"), "1,queued");
     assert_eq!(node.connect("reader", true).receive().payload(), "queued");
     assert_eq!(cli.json("mqtt retained list")[0]["preview"], "21.5");
+    node
 }
 
 /// Checks that a node has exactly the definitions that the release has exported.

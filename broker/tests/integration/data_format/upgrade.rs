@@ -132,15 +132,17 @@ fn cluster_keeps_the_data_of_every_protocol_on_a_node_that_was_behind() {
     contents::check(&third, ports);
 }
 
+/// Tries every fifth step from a random one, and with `EVERY_STEP=1`, as in `.ci/long`, all of them.
 #[test]
 fn upgrade_that_is_interrupted_at_any_step_finishes_when_repeated() {
+    let stride = if std::env::var_os("EVERY_STEP").is_some() { 1 } else { 5 };
     for layout in &CLUSTER[..2] {
         let (original, finished) = (extract(&[*layout]), extract(&[*layout]));
         let steps = Cell::new(0);
         broker_upgrade::upgrade(&layout.dirs(finished.path()), &|| steps.set(steps.get() + 1)).unwrap();
         let (old, new) = (contents_of(original.path()), contents_of(finished.path()));
         let mut marked_steps = 0;
-        for step in 0..steps.get() {
+        for step in (fastrand::usize(..stride)..steps.get()).step_by(stride) {
             let dir = extract(&[*layout]);
             let (root, dirs) = (dir.path(), layout.dirs(dir.path()));
             assert!(is_interrupted(&dirs, step));
@@ -166,7 +168,7 @@ fn upgrade_that_is_interrupted_at_any_step_finishes_when_repeated() {
             broker_upgrade::upgrade(&dirs, &|| ()).unwrap();
             assert!(contents_of(root) == new, "the result differs after a crash at step {step}");
         }
-        assert!(marked_steps > 5, "{marked_steps} of {steps:?}");
+        assert!(marked_steps >= 6 / stride, "{marked_steps} of {steps:?}");
     }
 }
 
