@@ -1,9 +1,10 @@
-//! Verifies the `user_id` in the AMQP properties that a Kafka producer writes to the topic of a queue.
+//! Verifies the `user_id` in the AMQP properties that a Kafka producer writes to a queue's own topic.
 //!
-//! AMQP consumers rely on that property, so the rule is that of AMQP publishers. Other topics accept any, because
-//! applications copy records there with their headers.
+//! AMQP consumers rely on that property, so the rule is that of AMQP publishers. Other topics accept any, including
+//! those that `x-source` names, because redrives and applications copy records there with their headers.
 
 use broker_metadata::access::{Action, Actor, Role};
+use broker_metadata::messaging::queue::QueueStorage;
 use broker_metadata::session::Session;
 use broker_metadata::view::AccessError;
 use broker_shard::batch_codec::{DecodedBatch, RECORDS_PER_YIELD};
@@ -28,7 +29,7 @@ pub(super) async fn is_forged(context: &Context, session: &Session, topic: &Uuid
     let (actor, impersonate) = (Actor::of(session), Action::Manage(Role::Impersonator));
     let is_verified = context.shard.with_image(|image| {
         image.acls().are_enforced()
-            && image.messaging().queues_of_topic(topic).next().is_some()
+            && image.messaging().queues_of_topic(topic).any(|queue| queue.storage == QueueStorage::Topic(*topic))
             && !image.allows(actor, impersonate)
     });
     is_verified

@@ -258,8 +258,11 @@ class Secured(AccessTest):
 
     def test_kafka_producer_needs_the_tag_impersonator_for_another_user_id(self):
         source, plain = self.unique("topic"), self.unique("topic")
+        self.channel(**self.login).queue_declare("jobs", durable=True)
+        own = self.broker.json("queue", "describe", "jobs", "--vhost", self.vhost)["topic"]
         for topic in source, plain:
             self.broker.cli("topic", "create", topic)
+        for topic in source, plain, own:
             self.broker.cli("acl", "allow", self.user, "read,write", "--topic", topic)
         self.channel(**self.login).queue_declare("view", durable=True, arguments={"x-source": source})
         login = {"sasl.username": self.user, "sasl.password": PASSWORD, "compression.type": "lz4"}
@@ -271,10 +274,12 @@ class Secured(AccessTest):
             self.assertEqual(producer.flush(TIMEOUT), 0)
             return errors[0] and errors[0].name()
 
-        self.assertEqual(produce(source, "admin"), "POLICY_VIOLATION")
-        self.assertEqual([produce(source, self.user), produce(source, None), produce(plain, "admin")], [None] * 3)
+        self.assertEqual(produce(own, "admin"), "POLICY_VIOLATION")
+        self.assertEqual([produce(own, self.user), produce(own, None)], [None] * 2)
+        # A redrive copies the records of other users to such topics.
+        self.assertEqual([produce(source, "admin"), produce(plain, "admin")], [None] * 2)
         self.api("PUT", f"users/{self.user}", {"password": PASSWORD, "tags": "impersonator"})
-        self.eventually(lambda: produce(source, "admin") is None)
+        self.eventually(lambda: produce(own, "admin") is None)
 
     def test_source_needs_kafka_acls(self):
         topic = self.unique("topic")
