@@ -452,7 +452,11 @@ fn must_keep_last_member(manager: &ReplicaManager, leader: &LeaderState, last: &
             && !partition.config().unclean_leader_election
             && !is_injected(InjectedBug::ReassignmentDropsHealthyReplica)
     } else {
-        is_loading || (is_removing && !is_verified(leader) && !partition.config().unclean_leader_election)
+        let is_waiting = is_removing && !is_verified(leader) && !partition.config().unclean_leader_election;
+        if is_waiting && !leader.has_reported_wait.replace(true) {
+            warn!(partition = %partition.log.name(), "writes wait until the replica that a reassignment keeps is verified");
+        }
+        is_loading || is_waiting
     }
 }
 

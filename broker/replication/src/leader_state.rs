@@ -67,6 +67,8 @@ pub(crate) struct LeaderState {
     pub(crate) started_at: Instant,
     /// The verification before a reassignment makes this the only replica.
     pub(crate) verification: Cell<Verification>,
+    /// Whether the log has reported that writes wait for that verification.
+    pub(crate) has_reported_wait: Cell<bool>,
     /// The verification before the only follower is discarded and rebuilt from this replica.
     pub(crate) rebuild_verification: Cell<Verification>,
     /// The result of the tail check, which starts on demand. See [`Self::may_continue_alone`].
@@ -387,6 +389,7 @@ impl LeaderState {
             preparation: Preparation::default(),
             started_at: now,
             verification: Cell::new(Verification::NotNeeded),
+            has_reported_wait: Cell::new(false),
             rebuild_verification: Cell::new(Verification::NotNeeded),
             is_tail_healthy: OnceCell::new(),
             not_before: Cell::new(now),
