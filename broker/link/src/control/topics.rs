@@ -110,7 +110,7 @@ pub(super) async fn synchronize(
             // Most topics have the same settings as the one before them, apart from the name of their source.
             let overrides = local.map(|local| &*local.overrides);
             let compared = overrides
-                .map(|all| Vec::from_iter(all.iter().filter(|(key, _)| key.as_str() != MIRROR_SOURCE)));
+                .map(|all| all.iter().filter(|(key, _)| key.as_str() != MIRROR_SOURCE).collect::<Vec<_>>());
             let inputs = (compared, &described.configs);
             let settings = if unchanged.as_ref() == Some(&inputs) {
                 Vec::new()
