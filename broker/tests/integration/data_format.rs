@@ -150,7 +150,8 @@ impl Node {
 
     fn start_with(dir: &Path, data: &str, more_listeners: &str) -> Self {
         let (port, mqtt_port) = (free_port(), free_port());
-        let listeners = format!("listeners=PLAINTEXT://127.0.0.1:{port},MQTT://127.0.0.1:{mqtt_port}{more_listeners}");
+        let listeners =
+            format!("listeners=PLAINTEXT://127.0.0.1:{port},MQTT://127.0.0.1:{mqtt_port}{more_listeners}");
         let bucket = format!("remote.log.storage.url=file://{}/backups", dir.display());
         let settings = [&[listeners.as_str(), &bucket], &SETTINGS[..]].concat();
         let broker = Broker::launch(port, Some(&dir.join(data)), &[], &settings);

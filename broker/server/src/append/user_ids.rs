@@ -29,7 +29,10 @@ pub(super) async fn is_forged(context: &Context, session: &Session, topic: &Uuid
     let (actor, impersonate) = (Actor::of(session), Action::Manage(Role::Impersonator));
     let is_verified = context.shard.with_image(|image| {
         image.acls().are_enforced()
-            && image.messaging().queues_of_topic(topic).any(|queue| queue.storage == QueueStorage::Topic(*topic))
+            && image
+                .messaging()
+                .queues_of_topic(topic)
+                .any(|queue| queue.storage == QueueStorage::Topic(*topic))
             && !image.allows(actor, impersonate)
     });
     is_verified

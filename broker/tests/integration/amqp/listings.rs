@@ -37,7 +37,10 @@ fn pages_and_sums_follow_every_change() {
     assert_eq!([&rows[0]["queue"], &rows[1]["queue"]], ["stored", "q007"]);
     for (arguments, expected) in [("q107 --count 2", ["q108", "q109"]), ("q108", ["q109", "stored"])] {
         let rows = Cli::new(node.broker.bootstrap()).json(&format!("queue list --after {arguments}"));
-        assert_eq!(rows.as_array().unwrap().iter().map(|row| row["queue"].clone()).collect::<Vec<_>>(), expected);
+        assert_eq!(
+            rows.as_array().unwrap().iter().map(|row| row["queue"].clone()).collect::<Vec<_>>(),
+            expected
+        );
     }
 
     channel.get("stored").unwrap();
