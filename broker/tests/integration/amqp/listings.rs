@@ -1,8 +1,7 @@
 //! Pages and sums of more queues than are asked one by one.
 
 use serde_json::{Value, json};
-use testkit::metrics::sum;
-use testkit::{Cli, eventually};
+use testkit::{Cli, eventually, metrics};
 use wire::amqp::method::{BasicConsume, QueueDeclare, QueueDelete};
 
 use super::{GUEST, Node};
@@ -49,5 +48,10 @@ fn pages_and_sums_follow_every_change() {
     eventually("the new totals", || totals() == [Some(2), Some(1)]);
     assert_eq!(get("vhosts/%2F")["messages"], 2);
     assert_eq!(get("consumers?columns=queue.name"), json!([{ "queue": { "name": "q050" } }]));
-    eventually("the metrics", || sum(&node.broker, "corelane_amqp_queue_ready_messages") as u64 == 2);
+    // The metric is absent until the first periodic pass.
+    let name = "corelane_amqp_queue_ready_messages";
+    eventually("the metrics", || {
+        metrics::get(&node.broker, "/metrics").1.lines().any(|line| line.starts_with(name))
+            && metrics::sum(&node.broker, name) as u64 == 2
+    });
 }
