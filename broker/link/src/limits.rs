@@ -41,7 +41,7 @@ pub(crate) const BLOCKING_CALLS_MAX: usize = 1_024;
 
 /// How long the source may hold a fetch that has no records, in milliseconds.
 pub(crate) const FETCH_WAIT_MS: i32 = 500;
-/// The same for each partition of an idle fetcher, whose fetches cost as much without records as with them.
+/// The wait per partition of an idle fetcher, whose fetches cost as much without records as with them.
 pub(crate) const IDLE_WAIT_MS_PER_PARTITION: i32 = 5;
 /// The longest wait of an idle fetcher. A partition that changes its leader may wait this long to join it.
 pub(crate) const IDLE_WAIT_MS_MAX: i32 = 2_000;

@@ -34,7 +34,7 @@ use crate::limits::QUEUE_SNAPSHOT_AFTER_BYTES_MIN;
 
 /// The longest time between two runs of the maintenance task, unless the owner is idle.
 const MAINTENANCE_INTERVAL_MS: i64 = 1_000;
-/// The same for an [idle](Owner::is_idle) owner. One [at rest](Owner::is_at_rest) follows the metadata within this time.
+/// The maintenance interval of an [idle](Owner::is_idle) owner, and the delay before all owners see new metadata.
 const IDLE_MAINTENANCE_INTERVAL_MS: i64 = 60_000;
 /// The interval at which a new leader checks whether it knows the end of its log.
 const END_POLL_INTERVAL: Duration = Duration::from_millis(5);

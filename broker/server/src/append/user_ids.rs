@@ -1,7 +1,7 @@
 //! Verifies the `user_id` in the AMQP properties that a Kafka producer writes to a queue's own topic.
 //!
 //! AMQP consumers rely on that property, so the rule is that of AMQP publishers. Other topics accept any, including
-//! those that `x-source` names, because redrives and applications copy records there with their headers.
+//! the topics of `x-source` queues, because redrives and applications copy records there with their headers.
 
 use broker_metadata::access::{Action, Actor, Role};
 use broker_metadata::messaging::queue::QueueStorage;

@@ -121,7 +121,7 @@ pub struct ConfigDescriber {
     last_topic: Option<(TopicInputs, Vec<DescribeConfigsResourceResult>)>,
 }
 
-/// What the description of a topic depends on: its overrides, its derived `min.insync.replicas` and the requested keys.
+/// The inputs of a topic description: its overrides, its derived `min.insync.replicas` and the requested keys.
 type TopicInputs = (Arc<Overrides>, Option<i32>, Vec<Str>);
 
 /// The result of the first pass over all resources.

@@ -107,7 +107,7 @@ pub(crate) struct Inbox {
     memory: Charge,
 }
 
-/// What the search for clients that have stopped reading knows about an inbox.
+/// The state of an inbox that shows whether its client has stopped reading.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reading {
     /// The inbox was empty at the last search, and is not visited by the next one.

@@ -23,7 +23,7 @@ use crate::commands::disks;
 /// A broker that takes longer than this for a response counts as unresponsive.
 const BROKER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What the verdict of a cluster with a bucket does not cover.
+/// The note that the health verdict does not cover the contents of a bucket.
 const BUCKET_UNCHECKED: &str = "the contents of the bucket; run `corelane remote check --full`";
 
 /// The state of a cluster and of each of its brokers.
